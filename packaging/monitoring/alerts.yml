@@ -69,10 +69,10 @@ groups:
         annotations: {summary: "A store has found corrupt files. It replaces itself, but its disk may be failing."}
 
       - alert: TinyKVRepairBlocked
-        expr: tinykv_problem_repair_blocked > 0
+        expr: tinyscheduler_stores_stranded > 0
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "A store with corrupt files cannot replace itself."}
+        annotations: {summary: "The replicas of a damaged store cannot move, and its disk fills up. The cluster needs another store."}
 
       - alert: TinyKVRaftViolated
         expr: increase(tinykv_raftstore_protocol_violations_total[1h]) > 0

@@ -104,6 +104,7 @@ impl Cluster {
             other.id() != id
                 && other.is_up()
                 && !other.is_drained()
+                && !other.is_damaged
                 && other.has_space()
                 && other.has_recent_heartbeat(now)
         };

@@ -4,6 +4,7 @@
 //! The caller writes the record and then adds it to the cluster, so that memory is never ahead of the disk.
 
 pub(crate) mod differences;
+pub mod findings;
 pub mod gateways;
 pub mod gc;
 pub mod heartbeat;
@@ -17,6 +18,7 @@ pub mod stores;
 pub mod tokens;
 pub mod waits;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use proto::metapb::{self, Region, StoreState};
@@ -60,6 +62,8 @@ pub struct Cluster {
     pub tokens: Tokens,
     /// What the comparisons of replicas have found.
     pub comparisons: Comparisons,
+    /// What they have found in the regions of damaged stores.
+    findings: BTreeMap<RegionId, findings::Recorded>,
     /// The counts of regions that have sent heartbeats since the start.
     pub prepared: Prepared,
 }
@@ -86,6 +90,7 @@ impl Cluster {
             gc: Rounds::default(),
             tokens: Tokens::default(),
             comparisons: Comparisons::default(),
+            findings: BTreeMap::new(),
             prepared: Prepared::new(now),
         }
     }

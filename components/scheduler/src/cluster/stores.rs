@@ -50,6 +50,8 @@ pub struct Store {
     pub disconnected_after: Duration,
     /// The time at which a leader last reported a learner on this store as unresponsive.
     pub learner_unresponsive_at: Option<Instant>,
+    /// Whether the last heartbeat has reported corrupt or unreadable files.
+    pub is_damaged: bool,
     /// When and why the store has last failed to start.
     pub failure: Option<(Instant, String)>,
 }
@@ -77,6 +79,7 @@ impl Store {
             cpu_readings: [None; 2],
             disconnected_after: DISCONNECTED_AFTER,
             learner_unresponsive_at: None,
+            is_damaged: false,
             failure: None,
         }
     }
@@ -90,6 +93,7 @@ impl Store {
             work: self.load.work,
         });
         self.cpu_readings = [self.cpu_readings[1], reading];
+        self.is_damaged = stats.is_damaged;
         self.stats = Some(stats);
         self.last_heartbeat = Some(now);
     }

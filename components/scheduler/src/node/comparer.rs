@@ -2,17 +2,23 @@
 //!
 //! Checksums reveal data that has changed, but not data that a replica has never had, or has lost together with its
 //! checksums. Only another replica shows that.
+//!
+//! The regions of a damaged store are compared out of turn and without pauses, because their [moves](crate::schedule::evacuation)
+//! wait for that.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use proto::metapb::Region;
 use rpc::Admin;
+use rpc::admin::Hashed;
 use slog::{Logger, debug, error, warn};
 use tokio::time::sleep;
 use util::worker::Tasks;
 
+use crate::cluster::findings::Finding;
 use crate::metadata::writer::{Task, record};
 use crate::state::State;
 
@@ -27,7 +33,7 @@ type Outcome<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 pub(crate) struct Comparer {
     pub(crate) state: Arc<State>,
     pub(crate) writer: Tasks<Task>,
-    /// The pause before each pass over all regions. Zero disables the comparisons.
+    /// The pause before each pass over all regions. Zero disables these passes.
     pub(crate) period: Duration,
     pub(crate) logger: Logger,
 }
@@ -35,6 +41,57 @@ pub(crate) struct Comparer {
 impl Comparer {
     /// Runs until the future is dropped, and works while this scheduler leads.
     pub(crate) async fn run(self) {
+        tokio::join!(self.run_passes(), self.run_for_moves());
+    }
+
+    async fn run_for_moves(&self) {
+        loop {
+            sleep(PAUSE_MIN).await;
+            if let Err(error) = Box::pin(self.compare_for_moves()).await {
+                debug!(self.logger, "the regions of damaged stores are not compared"; "error" => %error);
+            }
+        }
+    }
+
+    async fn compare_for_moves(&self) -> Outcome<()> {
+        let clock = &self.state.clock;
+        let regions = self.state.run_as_leader(|core| Ok(core.regions_to_compare(clock.now())))?;
+        if regions.is_empty() {
+            return Ok(());
+        }
+        let admin = self.state.admin().await?;
+        for region in regions {
+            let Some(finding) = self.examine(&admin, &region).await? else { continue };
+            self.state.run_as_leader(|core| {
+                core.cluster.record_finding(region.region_id(), finding, clock.now());
+                Ok(())
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Returns who can read a region, or `None` if its replicas differ, or if another region has taken its place.
+    async fn examine(&self, admin: &Admin, region: &Region) -> Outcome<Option<Finding>> {
+        let hashed = match admin.compare_replicas(&region.start_key, &mut BTreeSet::new()).await {
+            Ok(hashed) => hashed,
+            Err(error) => {
+                warn!(self.logger, "the comparison of replicas skips a region"; "error" => %error);
+                // An empty finding allows no move, and makes the next attempt wait.
+                return Ok(Some(Finding { epoch: region.epoch(), ..Finding::default() }));
+            }
+        };
+        self.publish(&hashed).await?;
+        if hashed.differs() || hashed.region.id != region.id {
+            return Ok(None);
+        }
+        Ok(Some(Finding {
+            epoch: hashed.region.epoch(),
+            readable: hashed.readable().map(|(peer, _)| peer.on_store()).collect(),
+            unreadable: hashed.unreadable().map(|peer| peer.on_store()).collect(),
+        }))
+    }
+
+    async fn run_passes(&self) {
         while !self.period.is_zero() {
             sleep(self.period).await;
             if let Err(error) = Box::pin(self.finish_pass()).await {
@@ -77,12 +134,18 @@ impl Comparer {
                 });
             }
         };
+        self.publish(&hashed).await?;
+        Ok(hashed.region.end_key)
+    }
+
+    /// Records in the metadata whether the replicas differ.
+    async fn publish(&self, hashed: &Hashed) -> Outcome<()> {
         if hashed.differs() {
             error!(self.logger, "replicas differ"; "error" => hashed.describe());
         }
         if let Some(comparison) = hashed.comparison() {
             record(&self.writer, |reply| Task::PutComparison(comparison, reply)).await?;
         }
-        Ok(hashed.region.end_key)
+        Ok(())
     }
 }

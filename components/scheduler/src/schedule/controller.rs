@@ -11,7 +11,7 @@
 //! - **Safe addition:** a peer is added only if the region keeps its majority without the vote of the new peer, even if
 //!   all drained stores stop. Otherwise the operator waits. The exception is the replacement of an unreliable peer,
 //!   which the region does not need.
-//! - **Valid target:** a peer is added only on a store that is not leaving. The operator is canceled if an
+//! - **Valid target:** a peer is added only on a store that is neither leaving nor damaged. The operator is canceled if an
 //!   administrator removes, drains or forgets the store, or if the [learner](super::learners) fails.
 
 use std::collections::BTreeMap;
@@ -290,7 +290,8 @@ fn is_addition_obsolete(
     if !has_begun {
         // An earlier replacement may have removed the same peer, and the new one would then be surplus.
         let is_replaced_gone = replaced.is_some_and(|old| region.peer_on(old).is_none());
-        if view.is_leaving(store) || is_replaced_gone {
+        let is_damaged = view.cluster.stores.get(store).is_some_and(|it| it.is_damaged);
+        if view.is_leaving(store) || is_damaged || is_replaced_gone {
             return true;
         }
     }

@@ -184,11 +184,13 @@ impl Coordinator {
             // The end key of the last region is empty, so the patrol then starts again at the first region.
             self.patrol_from = region.meta.end_key.clone();
             let current = tick.controller.get(region.id());
-            // A move waits for a quorum while a peer is lost, so it must not block the repair.
+            // A move waits for a quorum while a peer is lost, and may wait in vain for a damaged store to take the
+            // leadership. So it must not block the repair.
+            let is_damaged = |store| cluster.stores.get(store).is_some_and(|it| it.is_damaged);
             let is_stuck = |operator: &Operator| {
                 operator.priority == Priority::Normal
                     && !region.meta.is_changing_peers()
-                    && !cluster.view(now).may_add_peer(region)
+                    && (!cluster.view(now).may_add_peer(region) || region.stores().any(is_damaged))
             };
             let is_enabled = tick.config.replica_schedule_limit > 0;
             let gives_way =

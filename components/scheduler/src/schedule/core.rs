@@ -142,6 +142,15 @@ impl Core {
         Some(format!("region {} is getting a new replica", growing.id()))
     }
 
+    /// Returns the regions that should be compared now, because they have a replica to move off a damaged store. The caller
+    /// passes each result to [`Cluster::record_finding`].
+    pub fn regions_to_compare(&mut self, now: Instant) -> Vec<Region> {
+        self.cluster.forget_findings();
+        let ids = self.context(now).regions_to_compare();
+        let regions = ids.into_iter().filter_map(|id| self.cluster.regions.get(id));
+        regions.map(|region| region.meta.clone()).collect()
+    }
+
     /// Runs the schedulers that are due, and returns the commands for the leaders.
     pub fn tick(&mut self, now: Instant) -> Vec<Command> {
         if self.cluster.meta.is_none() || !self.cluster.is_prepared(now) {

@@ -28,13 +28,15 @@ impl Cluster {
 }
 
 impl ClusterView<'_> {
-    /// Returns the store of a learner that is unresponsive, or whose store is down, full or leaving.
+    /// Returns the store of a learner that is unresponsive, or whose store is down, full, damaged or leaving.
     pub(super) fn failed_learner(self, region: &RegionInfo) -> Option<StoreId> {
         let has_failed = |peer: &&Peer| {
             let store = self.cluster.stores.get(peer.on_store());
             region.peer_down_time(peer.peer_id()).is_some()
                 || self.is_leaving(peer.on_store())
-                || store.is_some_and(|store| store.is_disconnected(self.now) || !store.has_space())
+                || store.is_some_and(|store| {
+                    store.is_disconnected(self.now) || !store.has_space() || store.is_damaged
+                })
         };
         learners(region).find(has_failed).map(Peer::on_store)
     }

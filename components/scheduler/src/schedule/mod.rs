@@ -24,6 +24,7 @@ pub mod controller;
 pub mod coordinator;
 pub mod core;
 pub mod drain;
+pub mod evacuation;
 pub mod filter;
 mod fullness;
 pub mod learners;

@@ -109,7 +109,7 @@ impl Context<'_> {
         self.best_target(region, &placement, |store| region.peer_on(store.id()).is_none())
     }
 
-    fn best_target(
+    pub(super) fn best_target(
         &self,
         region: &RegionInfo,
         placement: &Placement<'_>,

@@ -3,8 +3,10 @@
 //! The scheduler has no plan, because it decides each move by itself. So it counts the replicas that are still in the wrong
 //! place, and expects that number to keep falling as fast as it has since its peak.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use proto::StoreId;
 use proto::tinykvext::{MoveProgress, SchedulingStatus};
 use util::clock::Instant;
 
@@ -21,6 +23,7 @@ const QUIET: Duration = Duration::from_secs(6);
 #[derive(Debug, Default)]
 pub struct ProgressTracker {
     status: SchedulingStatus,
+    obstacles: BTreeMap<StoreId, String>,
     due: Instant,
     repair: Option<Episode>,
     rebalancing: Option<Episode>,
@@ -41,6 +44,11 @@ impl ProgressTracker {
         self.status
     }
 
+    /// Returns the damaged stores whose replicas could not move at that time, each with the reason.
+    pub fn obstacles(&self) -> &BTreeMap<StoreId, String> {
+        &self.obstacles
+    }
+
     pub(super) fn tick(&mut self, context: &Context<'_>) {
         let now = context.view.now;
         if now < self.due {
@@ -55,6 +63,7 @@ impl ProgressTracker {
         let left_to_repair = context.peers_to_repair().max(repairs);
         let moves = running(Kind::BALANCE);
         let left_to_move = context.peers_to_balance() + moves;
+        self.obstacles = context.evacuation_obstacles();
         self.status = SchedulingStatus {
             repair: advance(&mut self.repair, repairs, left_to_repair, now),
             rebalancing: advance(&mut self.rebalancing, moves, left_to_move, now),

@@ -9,6 +9,7 @@
 //! | too many peers | remove the peer that is least useful, or close to another, or on the fullest store |
 //! | a peer or its store has been down for long, or a store is offline | replace the peer |
 //! | too few peers | add a peer on the emptiest of the stores that are farthest from the others |
+//! | a store is [damaged](super::evacuation) | replace the peer, after a comparison of the replicas |
 //! | two peers share a zone or a host | move one of them, if a store is farther away |
 //!
 //! The old peer remains a voter until its replacement has the data, because a store that is down may return. If it
@@ -46,7 +47,7 @@ enum Usefulness {
     Lost,
     /// The peer does not respond at the moment.
     Silent,
-    /// The store is offline. Its peer still votes, so the region would be closer to losing its majority if this peer went before
+    /// The store is offline or damaged. Its peer still votes, so the region would be closer to losing its majority if this peer went before
     /// a silent one.
     Leaving,
     /// The peer is catching up.
@@ -74,6 +75,9 @@ impl Context<'_> {
         let peers = region.meta.peers.len();
         if peers > replicas {
             let store = self.surplus_peer(region)?;
+            if self.awaits_comparison(region, Some(store)) {
+                return None;
+            }
             let operator =
                 self.view.remove_peer("remove-extra-replica", region, store, Kind::REPLICA)?;
             // A surplus peer is urgent only if one of the peers has a problem.
@@ -90,17 +94,20 @@ impl Context<'_> {
             let peer = self.id_for_repair(region, None, store)?;
             return Some(builder::add_peer("make-up-replica", region, store, peer, Kind::REPLICA));
         }
-        self.separate(region)
+        self.evacuate(region).map(Operator::with_high_priority).or_else(|| self.separate(region))
     }
 
     /// Returns the id for a new peer on `to`, which may replace the one on `from`. Returns `None` if the stores have no
-    /// [budget](super::budget) for the snapshot now; the next patrol tries again.
+    /// [budget](super::budget) for the snapshot now, or if the region must be compared first; the next patrol tries again.
     pub(super) fn id_for_repair(
         &mut self,
         region: &RegionInfo,
         from: Option<StoreId>,
         to: StoreId,
     ) -> Option<PeerId> {
+        if self.awaits_comparison(region, from) {
+            return None;
+        }
         if !self.may_copy(region, from, Kind::REPLICA) || !self.may_receive(to, Kind::REPLICA) {
             return None;
         }
@@ -180,7 +187,9 @@ impl Context<'_> {
     /// Returns whether the peer on a store works, has its data, and may stay.
     fn is_healthy_and_staying(&self, region: &RegionInfo, store: StoreId) -> bool {
         let is_store_sound = |store: &Store| {
-            store.has_recent_heartbeat(self.view.now) && self.problem(region, store).is_none()
+            store.has_recent_heartbeat(self.view.now)
+                && !store.is_damaged
+                && self.problem(region, store).is_none()
         };
         region.peer_on(store).is_some_and(|peer| region.is_peer_healthy(peer.peer_id()))
             && self.view.cluster.stores.get(store).is_some_and(is_store_sound)
@@ -203,11 +212,13 @@ impl Context<'_> {
         }
     }
 
-    /// Returns the number of peers that are missing, or on stores that are lost or leaving.
+    /// Returns the number of peers that are missing, or on stores that are lost, leaving or damaged.
     pub(super) fn peers_to_repair(&self) -> u64 {
         let cluster = self.view.cluster;
         let down_max = self.config.max_store_down_time.get();
-        let is_gone = |store: &&Store| !store.is_up() || store.down_time(self.view.now) > down_max;
+        let is_gone = |store: &&Store| {
+            !store.is_up() || store.is_damaged || store.down_time(self.view.now) > down_max
+        };
         let misplaced: u64 = cluster.stores.iter().filter(is_gone).map(|it| it.load.regions).sum();
         misplaced + cluster.regions.missing_replicas(cluster.replicas())
     }
@@ -240,11 +251,27 @@ impl Context<'_> {
             }
             return None;
         };
-        let peer = self.id_for_repair(region, Some(from), to)?;
         let desc = match problem {
             Problem::Lost | Problem::Unresponsive => "replace-down-replica",
             Problem::Offline => "replace-offline-replica",
         };
+        self.replace_with(desc, region, from, to)
+    }
+
+    /// Returns an operator that replaces the peer on `from` by one on `to`, if that may begin now.
+    pub(super) fn replace_with(
+        &mut self,
+        desc: &'static str,
+        region: &RegionInfo,
+        from: StoreId,
+        to: StoreId,
+    ) -> Option<Operator> {
+        let peer = self.id_for_repair(region, Some(from), to)?;
+        if self.is_damaged(from) {
+            // If this store still leads, no follower is better off. So the leader, which has read the region in the
+            // comparison, sends the snapshot itself.
+            return Some(builder::move_with_role(desc, region, from, (to, peer), Kind::REPLICA));
+        }
         self.view.move_peer(desc, region, from, (to, peer), Kind::REPLICA)
     }
 
@@ -254,7 +281,7 @@ impl Context<'_> {
             Usefulness::Lost
         } else if store.is_disconnected(self.view.now) || region.peer_down_time(peer).is_some() {
             Usefulness::Silent
-        } else if problem == Some(Problem::Offline) {
+        } else if problem == Some(Problem::Offline) || store.is_damaged {
             Usefulness::Leaving
         } else if region.is_pending(peer) {
             Usefulness::Lagging

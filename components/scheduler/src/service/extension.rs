@@ -24,6 +24,7 @@ use super::Service;
 use super::respond::RpcResult;
 use crate::cluster::stores::Store;
 use crate::metadata::writer::Task;
+use crate::schedule::core::Core;
 
 /// Maximum size of a comparison: two encoded keys of the largest size, and a sentence.
 const COMPARISON_BYTES_MAX: usize = 24 << 10;
@@ -63,13 +64,13 @@ impl SchedulerExt for Service {
             let stores = &core.cluster.stores;
             let mut listed = ListStoresResponse::default();
             if request.store_id == 0 {
-                listed.stores = stores.iter().map(|store| status(store, now)).collect();
+                listed.stores = stores.iter().map(|store| status(core, store, now)).collect();
                 listed.scheduling = Some(core.coordinator.progress.status());
                 return Ok(listed);
             }
             let store = stores.require(StoreId::new(request.store_id))?;
             let obstacle = core.obstacle(store, now).unwrap_or_default();
-            listed.stores = vec![StoreStatus { obstacle, ..status(store, now) }];
+            listed.stores = vec![StoreStatus { obstacle, ..status(core, store, now) }];
             listed.differences.clone_from(&core.cluster.comparisons.different);
             Ok(listed)
         })?;
@@ -368,7 +369,7 @@ pub(super) fn caller<T>(
     caller.map(|caller| caller.name().to_owned())
 }
 
-fn status(store: &Store, now: Instant) -> StoreStatus {
+fn status(core: &Core, store: &Store, now: Instant) -> StoreStatus {
     let down_time = store.down_time(now).as_secs();
     let failure = store.failure.clone().filter(|(at, _)| Some(*at) >= store.last_heartbeat);
     StoreStatus {
@@ -378,6 +379,12 @@ fn status(store: &Store, now: Instant) -> StoreStatus {
         silent_seconds: if store.is_disconnected(now) { down_time } else { 0 },
         regions: store.load.regions,
         leaders: store.load.leaders,
-        obstacle: String::new(),
+        obstacle: core
+            .coordinator
+            .progress
+            .obstacles()
+            .get(&store.id())
+            .cloned()
+            .unwrap_or_default(),
     }
 }

@@ -45,6 +45,7 @@ fn measure_cluster(state: &State) {
         (&metrics.members_down, members_down),
         (&metrics.stores_down, members().filter(|store| store.is_disconnected(now)).count()),
         (&metrics.stores_full, members().filter(|store| !store.has_space()).count()),
+        (&metrics.stores_stranded, core.coordinator.progress.obstacles().len()),
         (&metrics.gc_stuck, usize::from(cluster.gc_stall(&gc_config, now).is_some())),
         (&metrics.replicas_missing, cluster.replicas().saturating_sub(fewest)),
         (&metrics.operators, core.controller.iter().count()),

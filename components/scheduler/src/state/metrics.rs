@@ -29,6 +29,8 @@ pub struct SchedulerMetrics {
     pub stores_down: Gauge,
     /// Stores whose disk is almost full.
     pub stores_full: Gauge,
+    /// Number of damaged stores whose replicas cannot move.
+    pub stores_stranded: Gauge,
     /// 1 while garbage collection is stuck.
     pub gc_stuck: Gauge,
     /// Largest number of replicas that any region lacks.
@@ -64,6 +66,7 @@ impl SchedulerMetrics {
             ),
             stores_down: gauge("stores_down", "Stores that send no heartbeats"),
             stores_full: gauge("stores_full", "Stores whose disk is almost full"),
+            stores_stranded: gauge("stores_stranded", "Damaged stores whose replicas cannot move"),
             gc_stuck: gauge("gc_stuck", "1 while garbage collection is stuck"),
             replicas_missing: gauge(
                 "replicas_missing",

@@ -16,9 +16,11 @@
 //! | `wait 30s` | time passes |
 //! | `peers 2 5` | heartbeat of a store that reports five peers |
 //! | `stop 2`, `start 2` | a store sends no more heartbeats, or sends them again |
-//! | `damage 2` | the next heartbeats of a store say that it is busy |
+//! | `damage 2`, `heal 2` | the next heartbeats of a store say that it is damaged, or no longer say so |
+//! | `zone 2 a` | gives a store a zone |
+//! | `compare`, `compare unreadable=2 silent=3` | compares the regions that wait for it, and prints their ids |
 //! | `remove 2`, `forget 2`, `drain 2`, `resume 2` | an administrator changes a store; prints why it is rejected |
-//! | `obstacle 2` | prints why a store cannot be taken offline, or why a drained store must not stop |
+//! | `obstacle 2` | prints why a store cannot be taken offline, why a drained store must not stop, or why a damaged store keeps replicas |
 //! | `scatter 1` | an administrator scatters a region |
 //! | `restart` | the scheduler restarts with its metadata and the regions on its disk |
 //! | `restart blank` | like `restart`, but without regions, as with an external etcd |
@@ -42,6 +44,7 @@ use util::Rng;
 use util::clock::Instant;
 
 use super::fixture::done;
+use crate::cluster::findings::Finding;
 use crate::cluster::region::RegionInfo;
 use crate::schedule::config::Config;
 use crate::schedule::controller::Command;
@@ -177,8 +180,9 @@ impl Cluster {
             if self.stopped.contains(&store_id) {
                 continue;
             }
-            let is_busy = self.damaged.contains(&store_id);
-            let stats = StoreStats { store_id, is_busy, ..StoreStats::default() };
+            let is_damaged = self.damaged.contains(&store_id);
+            let stats =
+                StoreStats { store_id, is_damaged, is_busy: is_damaged, ..StoreStats::default() };
             // A removed store gets an error, and stops.
             if self.core.store_heartbeat(stats, self.now).is_err() {
                 self.stopped.insert(store_id);
@@ -248,6 +252,13 @@ impl Cluster {
             "wait" => return self.wait(args),
             "stop" => drop(self.stopped.insert(number(args)?)),
             "damage" => drop(self.damaged.insert(number(args)?)),
+            "heal" => drop(self.damaged.remove(&number(args)?)),
+            "zone" => {
+                let store = self.core.cluster.stores.get_mut(StoreId::new(number(args)?));
+                let zone = args.next_pos().ok_or("the zone is missing")?;
+                zone.clone_into(&mut store.ok_or("no such store")?.meta.zone);
+            }
+            "compare" => return self.compare(args),
             "peers" => {
                 let store_id = number(args)?;
                 let region_count = number(args)?.try_into()?;
@@ -269,7 +280,8 @@ impl Cluster {
                     .stores
                     .get(StoreId::new(number(args)?))
                     .ok_or("no such store")?;
-                let obstacle = self.core.obstacle(store, self.now);
+                let of_damage = self.core.coordinator.progress.obstacles().get(&store.id());
+                let obstacle = self.core.obstacle(store, self.now).or(of_damage.cloned());
                 return Ok(format!("{}\n", obstacle.as_deref().unwrap_or("none")));
             }
             "scatter" => {
@@ -280,6 +292,22 @@ impl Cluster {
             name => return Err(format!("no command {name}").into()),
         }
         Ok(String::new())
+    }
+
+    fn compare(&mut self, args: &mut ArgumentConsumer<'_>) -> Output {
+        let unreadable = args.take_key("unreadable").map_or(Ok(Vec::new()), stores_of)?;
+        let silent = args.take_key("silent").map_or(Ok(Vec::new()), stores_of)?;
+        let mut compared = Vec::new();
+        for region in self.core.regions_to_compare(self.now) {
+            let stores = region.peers.iter().map(Peer::on_store);
+            let responding = stores.filter(|store| !silent.contains(&store.get()));
+            let (unreadable, readable) =
+                responding.partition(|store| unreadable.contains(&store.get()));
+            let finding = Finding { epoch: region.epoch(), readable, unreadable };
+            self.core.cluster.record_finding(region.region_id(), finding, self.now);
+            compared.push(region.id);
+        }
+        Ok(format!("compared {compared:?}\n"))
     }
 
     fn change_store(&mut self, change: StoreChange, args: &mut ArgumentConsumer<'_>) -> Output {

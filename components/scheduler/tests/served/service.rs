@@ -369,7 +369,7 @@ async fn disk_failure_stops_the_scheduler_within_the_saved_window() {
     // The scheduler issues the last 64 ms of the window, and then rejects.
     let late = fixture.timestamps(65, 1 << 18).await;
     assert!(late.is_err(), "the window is used up, and no other can be saved: {late:?}");
-    let reason = || async { fixture.failure.reason().map(str::to_owned) };
+    let reason = || async { fixture.failure.reason().map(ToString::to_string) };
     repeat_until(reason, Option::is_some).await;
 }
 

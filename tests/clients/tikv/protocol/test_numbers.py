@@ -40,6 +40,7 @@ KNOWN = {
     "schedulerpb.StoreStats.is_slow = 110: unused",
     "schedulerpb.StoreStats.fitness = 111: unused",
     "schedulerpb.StoreStats.cpu = 122: unused",
+    "schedulerpb.StoreStats.is_damaged = 123: unused",
     # Our own, to tell an overloaded store from a region that does not work.
     "errorpb.Error.is_overloaded = 120: unused",
     # Our own, in the response to the registration of a store.

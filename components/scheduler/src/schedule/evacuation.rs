@@ -1,0 +1,142 @@
+//! Moves the replicas away from damaged stores.
+//!
+//! A damaged store still votes, so its replicas move like those of a store that is being removed: each one goes only after its
+//! replacement has the data. If no store can take a replica, it stays. There are two differences:
+//!
+//! - Nobody has asked for this move, so it must not bring the replicas of a region closer together, or put one on an unfit store.
+//! - The region is compared first. The damaged store may have the last good copy, and the new replica is a copy of the leader.
+//!
+//! ```text
+//!   regions_to_compare ──► the comparer ──► record_finding ──► the replica checker moves the peer
+//!                               └─────────► a difference, which keeps all replicas where they are
+//! ```
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use proto::metapb::Peer;
+use proto::raft_serverpb::Fitness;
+use proto::{RegionId, StoreId};
+
+use super::Context;
+use super::filter::StoreRole;
+use super::operator::Operator;
+use crate::cluster::region::RegionInfo;
+use crate::cluster::stores::Store;
+
+/// The pause before a region is compared again, if the last comparison has not allowed the move. Each comparison reads
+/// the whole region on all its stores.
+const BACKOFF: Duration = Duration::from_secs(30);
+
+impl Context<'_> {
+    /// Returns an operator that replaces a voter on a damaged store.
+    pub(super) fn evacuate(&mut self, region: &RegionInfo) -> Option<Operator> {
+        let mut damaged: Vec<StoreId> = region.meta.voters().map(Peer::on_store).collect();
+        damaged.retain(|store| self.is_damaged(*store));
+        // The leader goes last, because it has shown that it can read the region.
+        damaged.sort_by_key(|store| region.leader_store() == Some(*store));
+        damaged.into_iter().find_map(|from| {
+            if !self.view.may_replace_peer(region, from) {
+                return None;
+            }
+            let placement = self.view.placement(region.stores(), Some(from));
+            let to =
+                self.best_target(region, &placement, |store| self.can_take(region, from, store))?;
+            self.replace_with("replace-damaged-replica", region, from, to)
+        })
+    }
+
+    /// Returns whether a repair has to wait for a comparison, because it would remove the peer on `from` from a damaged
+    /// store, or would copy the region from such a store.
+    pub(super) fn awaits_comparison(&self, region: &RegionInfo, from: Option<StoreId>) -> bool {
+        let mut involved = from.into_iter().chain(region.leader_store());
+        involved.any(|store| self.is_damaged(store)) && !self.is_cleared(region)
+    }
+
+    /// Returns the regions whose repair waits for a comparison that is due.
+    pub(super) fn regions_to_compare(&self) -> BTreeSet<RegionId> {
+        let cluster = self.view.cluster;
+        let is_due = |region: &&RegionInfo| {
+            let is_backing_off =
+                cluster.finding(region).is_some_and(|last| self.view.now.since(last.at) < BACKOFF);
+            // Without a store to move to, the finding would be old by the time that it is needed.
+            let can_change = region.meta.peers.len() > cluster.replicas()
+                || cluster.stores.iter().any(|store| self.has_room(region, store));
+            can_change
+                && !is_backing_off
+                && !self.is_cleared(region)
+                && !region.meta.is_changing_peers()
+                && !cluster.differs(&region.meta)
+        };
+        let regions = self.damaged_stores().flat_map(|store| cluster.regions.on_store(store));
+        regions.filter(is_due).map(RegionInfo::id).collect()
+    }
+
+    /// Returns the damaged stores whose replicas cannot all move without an administrator, with the reason and the advice.
+    pub(super) fn evacuation_obstacles(&self) -> BTreeMap<StoreId, String> {
+        let obstacle = |store: StoreId| {
+            let regions = || self.view.cluster.regions.on_store(store);
+            // Reads of such a region fail, so it is the more urgent of the two.
+            let unreadable = regions().find_map(|region| self.unreadable_leader(region));
+            let found = unreadable.or_else(|| regions().find_map(|it| self.no_target(it, store)));
+            Some((store, found?))
+        };
+        self.damaged_stores().filter_map(obstacle).collect()
+    }
+
+    fn unreadable_leader(&self, region: &RegionInfo) -> Option<String> {
+        let finding = &self.view.cluster.finding(region)?.finding;
+        let leader = region.leader_store().filter(|store| finding.unreadable.contains(store))?;
+        let id = region.id();
+        let advice = match finding.readable.first() {
+            Some(store) => format!("store {store} can, so run `tinykv-ctl transfer-leader {id} {store}`"),
+            None => "no other running store can either, so export the readable keys, or restore a backup".to_owned(),
+        };
+        Some(format!("store {leader} leads region {id}, and cannot read it; {advice}"))
+    }
+
+    fn no_target(&self, region: &RegionInfo, from: StoreId) -> Option<String> {
+        let cluster = self.view.cluster;
+        let has_new_peer = region.meta.peers.len() > cluster.replicas();
+        if has_new_peer || cluster.stores.iter().any(|store| self.can_take(region, from, store)) {
+            return None;
+        }
+        let zone = &cluster.stores.get(from)?.meta.zone;
+        let place = if zone.is_empty() { String::new() } else { format!(" in the zone {zone}") };
+        Some(format!(
+            "no other store can take its replica of region {}; add a store{place}, or else replace the disk",
+            region.id()
+        ))
+    }
+
+    /// Returns whether the last comparison allows the replicas of a region to move.
+    fn is_cleared(&self, region: &RegionInfo) -> bool {
+        let Some(last) = self.view.cluster.finding(region) else { return false };
+        let can_send = |leader| last.finding.readable.contains(&leader);
+        last.is_complete && region.leader_store().is_some_and(can_send)
+    }
+
+    /// Returns whether a store can take the replica on `from` without coming closer to the other replicas. An unfit store
+    /// cannot: its learner may never catch up, and would use up the budget of the moves that can finish.
+    fn can_take(&self, region: &RegionInfo, from: StoreId, store: &Store) -> bool {
+        self.has_room(region, store)
+            && store.fitness() <= Fitness::Recovering
+            && self.view.keeps_apart(region, from, store.id())
+    }
+
+    fn has_room(&self, region: &RegionInfo, store: &Store) -> bool {
+        region.peer_on(store.id()).is_none()
+            && self.allows(StoreRole::PeerTarget, store)
+            && store.has_room_for(region.size_mib)
+    }
+
+    fn damaged_stores(&self) -> impl Iterator<Item = StoreId> {
+        self.view.cluster.stores.iter().map(Store::id).filter(|store| self.is_damaged(*store))
+    }
+
+    /// Returns whether a store is damaged, and runs. One that has stopped is treated like any store that is down.
+    pub(super) fn is_damaged(&self, store: StoreId) -> bool {
+        let store = self.view.cluster.stores.get(store).filter(|store| !store.is_tombstone());
+        store.is_some_and(|store| store.is_damaged && store.has_recent_heartbeat(self.view.now))
+    }
+}
