@@ -66,7 +66,7 @@ groups:
       - alert: TinyKVReplicasDamaged
         expr: max_over_time(tinykv_problem_replicas_damaged[1h]) > 0
         labels: {severity: warning}
-        annotations: {summary: "A store has found corrupt files. It replaces itself, but its disk may be failing."}
+        annotations: {summary: "A store has corrupt or unreadable files, so its disk may be failing."}
 
       - alert: TinyKVRepairBlocked
         expr: tinyscheduler_stores_stranded > 0

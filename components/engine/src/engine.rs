@@ -85,7 +85,13 @@ pub trait Engine: Send + Sync {
         Ok(())
     }
 
-    /// Reads the files from the disk, and fails if one does not match its checksum. All such files are recorded as damaged.
+    /// Stops the compactions that would read a damaged file, and resumes the others. The owner of the engine calls this when
+    /// the record of the damage has changed.
+    fn adjust_to_damage(&self) -> Result<()> {
+        Ok(())
+    }
+
+    /// Reads the files from the disk, and fails if one is unreadable or has a wrong checksum. All such files are recorded as damaged.
     /// `pace` is called after each read. It may wait, and ends the scrub by returning `false`.
     fn scrub(&self, _pace: &mut dyn FnMut() -> bool) -> Result<()> {
         Ok(())

@@ -104,6 +104,10 @@ impl Engine for Instrumented {
         self.engine.adjust_blob_gc(space)
     }
 
+    fn adjust_to_damage(&self) -> Result<()> {
+        self.engine.adjust_to_damage()
+    }
+
     fn scrub(&self, pace: &mut dyn FnMut() -> bool) -> Result<()> {
         self.engine.scrub(pace)
     }

@@ -35,6 +35,11 @@ pub enum NodeError {
          keep this directory until `tinykv-ctl status` says healthy"
     )]
     TooCorrupt(Box<NodeError>),
+    /// The store cannot run as long as a read fails.
+    #[error(
+        "{0}; the store keeps trying; if its disk is broken, stop it, and replace it like a lost machine"
+    )]
+    Retrying(Box<NodeError>),
     /// The data of a standalone node is corrupt.
     #[error("{0}; a standalone node has no replicas, so restore its whole directory from a copy")]
     OnlyCopy(engine::Error),
@@ -85,6 +90,7 @@ impl NodeError {
     pub(crate) fn fault(&self) -> Option<Fault> {
         match self {
             NodeError::TooCorrupt(_) => Some(Fault::Corrupt),
+            NodeError::Retrying(_) => Some(Fault::Unreadable),
             NodeError::OnlyCopy(error)
             | NodeError::Engine(error)
             | NodeError::Storage(storage::Error::Engine(error)) => error.fault(),

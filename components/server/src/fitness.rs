@@ -16,6 +16,7 @@ use util::clock::SystemClock;
 
 use crate::cluster::{ClusterClient, ClusterView};
 use crate::config::Config;
+use crate::damage::StoreDamage;
 use crate::member::ClusterContext;
 
 /// The peers of a store are this many stores before it and after it, in a ring of all stores. So the cost of the probes
@@ -29,7 +30,7 @@ pub(crate) struct Probes {
     client: Arc<ClusterClient>,
     view: Arc<ClusterView>,
     prober: Arc<Prober>,
-    is_damaged: bool,
+    damage: Arc<StoreDamage>,
     log: Logger,
 }
 
@@ -42,11 +43,11 @@ impl Probes {
         log: &Logger,
     ) -> Self {
         let prober = Arc::new(Prober::new(Arc::new(SystemClock), node.disk().clone()));
-        let repair = Arc::clone(context.repair);
+        let damage = Arc::clone(context.damage);
         let described = Arc::clone(&prober);
         context.diagnostics.set_source(move || ServerInfoResponse {
             activity: "serves as a store".to_owned(),
-            problems: repair.problem().into_iter().chain(described.problems()).collect(),
+            problems: damage.problem().into_iter().chain(described.problems()).collect(),
             report: Some(described.report()),
             ..Default::default()
         });
@@ -57,7 +58,7 @@ impl Probes {
             client: Arc::clone(context.client),
             view: Arc::clone(&context.view),
             prober,
-            is_damaged: context.repair.is_damaged(),
+            damage: Arc::clone(context.damage),
             log: log.clone(),
         }
     }
@@ -78,7 +79,7 @@ impl Probes {
 
     fn on_tick(&self, fitness: Fitness) {
         // Any read of a damaged store may fail.
-        self.router.set_fitness(if self.is_damaged { Fitness::Unfit } else { fitness });
+        self.router.set_fitness(if self.damage.is_damaged() { Fitness::Unfit } else { fitness });
         self.router.set_drained(self.view.own_record().is_some_and(|own| own.is_drained));
 
         let known = self.view.known();

@@ -103,7 +103,7 @@ impl Renewer {
         if let Err(error) = registered
             && let Cause::Outdated(reason) = error.cause()
         {
-            return Err(NodeError::Failed(reason.clone()));
+            return Err(NodeError::Failed(reason.as_str().into()));
         }
         Ok(())
     }

@@ -29,6 +29,7 @@ use util::worker::{Alarm, Thread};
 
 use crate::cluster::{ClusterClient, ClusterView, Description, SchedulerAdapter};
 use crate::config::Config;
+use crate::damage::{Inspector, StoreDamage};
 use crate::disk::Disk;
 use crate::error::NodeError;
 use crate::fitness::Probes;
@@ -37,7 +38,6 @@ use crate::identity::{self, Renewer};
 use crate::metadata_copy::Copier;
 use crate::metrics::StreamMetrics;
 use crate::recovery::ClusterRecovery;
-use crate::repair::{Inspector, Repair, Scrubber};
 use crate::service::StoreHandle;
 use crate::status;
 use crate::timestamps::CommitTimestamps;
@@ -60,7 +60,7 @@ pub(crate) struct ClusterContext<'a> {
     pub(crate) view: Arc<ClusterView>,
     pub(crate) description: Arc<Description>,
     pub(crate) disk: &'a Arc<Disk>,
-    pub(crate) repair: &'a Arc<Repair>,
+    pub(crate) damage: &'a Arc<StoreDamage>,
     pub(crate) diagnostics: &'a Diagnostics,
     pub(crate) failure: &'a Arc<Failure>,
     pub(crate) stopping: &'a Stopping,
@@ -73,7 +73,6 @@ pub(crate) struct Member {
     node: Node,
     /// The background threads, which end when `client` is closed.
     threads: Vec<Thread>,
-    scrubber: Arc<Scrubber>,
     engines: Engines,
     transport: Arc<GrpcTransport>,
     snapshots: Arc<SnapManager>,
@@ -145,7 +144,7 @@ impl Member {
         let gc_worker = GcWorker::new(node.router().clone());
         let tasks = PeriodicTasks { gc_worker, heat_worker, copier, renewer };
         let inspector = Inspector {
-            repair: Arc::clone(context.repair),
+            damage: Arc::clone(context.damage),
             kv: Arc::clone(&engines.kv),
             router: node.router().clone(),
             client: Arc::clone(client),
@@ -155,14 +154,13 @@ impl Member {
         };
         let probes = Probes::new(config, &node, context, log);
         let threads = vec![
-            Thread::spawn("repair", alarm, move || inspector.run())?,
+            Thread::spawn("inspector", alarm, move || inspector.run())?,
             tasks.spawn(config, context, alarm, log.clone())?,
             Thread::spawn("probes", alarm, move || probes.run())?,
         ];
         let member = Member {
             node,
             threads,
-            scrubber: Scrubber::new(&engines.kv, context.repair),
             engines,
             transport,
             snapshots,
@@ -229,7 +227,6 @@ impl Member {
             metrics: self.metrics.clone(),
             record: self.transport.record(),
             cut_off: self.cut_off(),
-            scrubber: Arc::clone(&self.scrubber),
         }
     }
 

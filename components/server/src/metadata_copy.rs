@@ -48,7 +48,7 @@ impl Copier {
         let Some(new) = self.records_at(timestamp) else { return Ok(()) };
         let old = state::metadata_copy(&*self.kv)?.unwrap_or_default();
         if new.timestamp < old.timestamp {
-            return Err(NodeError::Failed(OUTDATED.to_owned()));
+            return Err(NodeError::Failed(OUTDATED.into()));
         }
         // A rebuild skips past the timestamps that a power failure loses.
         let is_same = new == RecordsCopy { timestamp: new.timestamp, ..old };

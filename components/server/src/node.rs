@@ -1,21 +1,21 @@
 //! Starts and stops a node.
 
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
+use std::fs::{DirBuilder, File, TryLockError};
 use std::io;
 use std::net::SocketAddr;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-use engine::Engines;
 use proto::StoreId;
-use proto::tinykvext::ServerInfoResponse;
 use security::{Guard, Security};
 use server_common::incoming::Incoming;
 use server_common::limiter::{Limiter, peer_layer};
 use server_common::pages::{self, OpenError, Pages};
 use server_common::{
-    About, Diagnostics, Failure, LiveSettings, Starting, Transport, async_runtime, listen,
-    listen_address, listen_to_signals, stop_on_panic,
+    About, Diagnostics, Failure, LiveSettings, Transport, async_runtime, listen, listen_address,
+    listen_to_signals, stop_on_panic,
 };
 use slog::{Logger, info, warn};
 use storage::{Kv, Replicated, Standalone};
@@ -23,7 +23,7 @@ use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tonic_reflection::server::v1::{ServerReflection, ServerReflectionServer};
-use util::clock::SystemClock;
+use util::clock::{Clock as _, Instant, SystemClock};
 use util::metrics::Registry;
 use util::shutdown::{Stop, Stopping};
 use util::worker::{Alarm, Worker};
@@ -31,11 +31,11 @@ use util::worker::{Alarm, Worker};
 use crate::address;
 use crate::cluster::{ClusterClient, ClusterView, Description};
 use crate::config::Config;
+use crate::damage::{StoreDamage, Verdict};
 use crate::disk::Disk;
 use crate::error::NodeError;
 use crate::machine::Machine;
 use crate::member::{ClusterContext, Member};
-use crate::repair::{self, Repair, Startup};
 use crate::reserve::Reserve;
 use crate::service::{BlockingPool, Service, StoreHandle, bounded};
 use crate::standalone;
@@ -53,6 +53,9 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a store that cannot start tries to tell the scheduler why.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// A store that retries a failed read starts at most once in this time.
+const RETRY_PERIOD: Duration = Duration::from_secs(5);
+
 /// Runs a node until a signal or an error stops it.
 pub fn run(config: &Config, about: &About, logger: &Logger) -> Result<(), NodeError> {
     let config = &Machine::measure().fit(config);
@@ -64,7 +67,9 @@ pub fn run(config: &Config, about: &About, logger: &Logger) -> Result<(), NodeEr
         }
     }
     server_common::check_directory(&config.path)?;
-    let _lock = repair::lock_directory(config)?;
+    let _lock = lock_directory(config)?;
+    // Opening the engines checks this too, but by then the reserve may have changed.
+    engine::check_last_release(&config.path)?;
     let security = Security::of_server(&config.security, Arc::new(SystemClock), logger.clone())?;
     info!(logger, "memory divided"; "memory" => %config.memory,
         "block_cache" => %config.engine.block_cache, "open_files" => config.engine.kv.open_files);
@@ -72,7 +77,7 @@ pub fn run(config: &Config, about: &About, logger: &Logger) -> Result<(), NodeEr
     listen_to_signals(stop.trigger(), logger.clone())?;
     let failure = Arc::new(Failure::new(stop.trigger()));
     stop_on_panic(Arc::clone(&failure));
-    let restart = Restart { repair: Repair::new(config), arguments: RefCell::default() };
+    let restart = Restart::new(config);
     let outcome =
         run_until(&stop.stopping(), &failure, &security, (config, about), &restart, logger);
     if failure.is_dismissed() || matches!(outcome, Err(NodeError::Removed)) {
@@ -81,23 +86,86 @@ pub fn run(config: &Config, about: &About, logger: &Logger) -> Result<(), NodeEr
             "path" => %config.path.display());
         return Ok(());
     }
-    match outcome {
-        Err(error) if restart.repair.prepare_restart(&error)? => {
-            warn!(logger, "restarting for the repair"; "reason" => %error);
-            about.restart.get_or_init(|| restart.arguments.into_inner());
-            Ok(())
+    if let Err(error) = outcome {
+        let arguments = restart.after(error, logger)?;
+        // A signal may have arrived in the meantime, and the next process would not know of it.
+        let is_signalled = failure.reason().is_none() && stop.stopping().is_asked();
+        if !is_signalled {
+            about.restart.get_or_init(|| arguments);
         }
-        outcome => outcome,
+    }
+    Ok(())
+}
+
+/// Keeps a second process out of the data directory until the file is closed. RocksDB's own locks come too late for that:
+/// to a second process, the changing files of a running store look corrupt.
+fn lock_directory(config: &Config) -> Result<Option<File>, NodeError> {
+    let created = DirBuilder::new().recursive(true).mode(0o700).create(&config.path);
+    // The engines explain what is wrong with the path.
+    let Ok(directory) = created.and_then(|()| File::open(&config.path)) else { return Ok(None) };
+    match directory.try_lock() {
+        Err(TryLockError::WouldBlock) => {
+            Err(engine::Error::Locked { path: config.path.clone() }.into())
+        }
+        // Some network file systems cannot lock a directory.
+        Ok(()) | Err(TryLockError::Error(_)) => Ok(Some(directory)),
     }
 }
 
-/// What a store needs in order to restart itself for a repair.
+/// What a store needs after it has failed, in order to start again or to say why it does not.
 struct Restart {
-    repair: Arc<Repair>,
+    damage: Arc<StoreDamage>,
+    started: Instant,
+    /// The connection to the scheduler, and the address of this store. A standalone node has none.
+    scheduler: OnceCell<(Arc<ClusterClient>, String)>,
     arguments: RefCell<Vec<String>>,
 }
 
 impl Restart {
+    fn new(config: &Config) -> Self {
+        Restart {
+            damage: StoreDamage::load(config),
+            started: SystemClock.now(),
+            scheduler: OnceCell::new(),
+            arguments: RefCell::default(),
+        }
+    }
+
+    /// Returns the further arguments of the next process, or the error with which this one exits.
+    fn after(self, error: NodeError, log: &Logger) -> Result<Vec<String>, NodeError> {
+        let Some((client, address)) = self.scheduler.get() else { return Err(error) };
+        // Without the reason, `status` would only advise starting the store again.
+        let report = |error: &NodeError| {
+            let reason = error.to_string();
+            let request = client.scheduler.report_failure(address, &reason);
+            drop(client.run_briefly(REPORT_TIMEOUT, request));
+        };
+        match self.damage.verdict(error.fault()) {
+            Verdict::Exit => {
+                // A store that has run before it failed will probably start again.
+                if !matches!(error, NodeError::Failed(_)) {
+                    report(&error);
+                }
+                return Err(error);
+            }
+            Verdict::TooCorrupt => {
+                let error = NodeError::TooCorrupt(Box::new(error));
+                report(&error);
+                return Err(error);
+            }
+            Verdict::Restart => {
+                warn!(log, "restarting, because the damage has changed"; "reason" => %error);
+            }
+            Verdict::Retry => {
+                warn!(log, "restarting after a failed read"; "reason" => %error);
+                report(&NodeError::Retrying(Box::new(error)));
+                let pause = RETRY_PERIOD.saturating_sub(SystemClock.now().since(self.started));
+                client.run_briefly(pause, std::future::pending::<()>());
+            }
+        }
+        Ok(self.arguments.into_inner())
+    }
+
     /// Makes the next process listen on the ports that the system has chosen for this one.
     fn keep_ports(&self, config: &Config, addr: SocketAddr, status_addr: Option<SocketAddr>) {
         for (name, configured, bound) in
@@ -151,9 +219,7 @@ fn run_until(
         registry: &registry,
         disk: &disk,
         diagnostics: &diagnostics,
-        listener: &listener,
-        limiter: &limiter,
-        repair: &restart.repair,
+        restart,
     };
     let reserve = Reserve::open(config, logger);
     let opened = Backend::open(config, failure, &environment, logger)?;
@@ -193,7 +259,7 @@ fn run_until(
     if let Some(port) = port {
         port.close();
     }
-    if failure.reason().is_none() || restart.repair.has_advanced() {
+    if failure.reason().is_none() {
         diagnostics.reset_starts();
     }
     if let Some(reason) = failure.reason() {
@@ -292,13 +358,11 @@ struct Environment<'a> {
     registry: &'a Registry,
     disk: &'a Arc<Disk>,
     diagnostics: &'a Diagnostics,
-    listener: &'a TcpListener,
-    limiter: &'a Arc<Limiter>,
-    repair: &'a Arc<Repair>,
+    restart: &'a Restart,
 }
 
 impl Environment<'_> {
-    /// Starts a store of a cluster. Returns `None` if a signal arrives first.
+    /// Starts a store of a cluster.
     fn join(
         &self,
         config: &Config,
@@ -306,76 +370,26 @@ impl Environment<'_> {
         failure: &Arc<Failure>,
         alarm: &Alarm,
         log: &Logger,
-    ) -> Result<Option<(Member, Replicated)>, NodeError> {
+    ) -> Result<(Member, Replicated), NodeError> {
+        self.restart.scheduler.get_or_init(|| (Arc::clone(client), self.address.clone()));
+        let damage = &self.restart.damage;
         let view = ClusterView::follow(client, failure, log);
-        let Some(engines) = self.open_engines(config, client, log)? else { return Ok(None) };
+        let engines = damage.open_engines(config)?;
         let status_address = self.status_address.clone().unwrap_or_default();
         let disk = Arc::clone(self.disk);
         let context = ClusterContext {
             address: &self.address,
             client,
             view,
-            description: Description::new(config, status_address, disk, self.repair.is_damaged())?,
+            description: Description::new(config, status_address, disk, Arc::clone(damage))?,
             disk: self.disk,
-            repair: self.repair,
+            damage,
             diagnostics: self.diagnostics,
             failure,
             stopping: self.stopping,
             runtime: self.runtime,
         };
-        Member::open(config, engines, alarm, &context, self.registry, log).map(Some)
-    }
-
-    /// A damaged store may first replace itself. That takes long, so the port explains why the store does not serve.
-    fn open_engines(
-        &self,
-        config: &Config,
-        client: &ClusterClient,
-        log: &Logger,
-    ) -> Result<Option<Engines>, NodeError> {
-        let Environment { address, repair, listener, security, limiter, .. } = self;
-        let startup = Startup { config, address, client, repair, log };
-        while !self.stopping.is_asked() {
-            let departure = match startup.open()? {
-                Ok(engines) => return Ok(Some(engines)),
-                Err(departure) => departure,
-            };
-            let repair = Arc::clone(repair);
-            self.diagnostics.set_source(move || ServerInfoResponse {
-                activity: "replaces itself".to_owned(),
-                problems: Vec::from_iter(repair.problem()),
-                is_repairing: true,
-                ..Default::default()
-            });
-            let service = bounded(self.diagnostics.server(), Arc::clone(limiter));
-            let leave = async {
-                let starting =
-                    Starting::serve(TRANSPORT.server(), listener, service, security, limiter, log)?;
-                let result = tokio::select! {
-                    result = startup.leave(departure) => result,
-                    () = self.stopping.asked() => Ok(()),
-                };
-                starting.finish().await;
-                result
-            };
-            client.run_until_closed(leave).transpose()?;
-        }
-        Ok(None)
-    }
-
-    /// Tells the scheduler why the store does not start, because `status` would otherwise advise starting it again.
-    fn fail(&self, mut error: NodeError, client: &ClusterClient) -> NodeError {
-        if self.repair.has_advanced() || matches!(error, NodeError::Removed) {
-            return error;
-        }
-        // The files are intact, but their records contradict each other. That may be a bug, so a person has to decide.
-        if matches!(error, NodeError::Regions(raftstore::Error::Corrupt { .. })) {
-            error = NodeError::Unrepairable(error.to_string());
-        }
-        let reason = error.to_string();
-        let report = client.scheduler.report_failure(&self.address, &reason);
-        drop(client.run_briefly(REPORT_TIMEOUT, report));
-        error
+        Member::open(config, engines, alarm, &context, self.registry, log)
     }
 }
 
@@ -404,11 +418,7 @@ impl Backend {
         else {
             return Ok(None);
         };
-        let joined = environment.join(config, &client, failure, &alarm, logger);
-        let Some((member, storage)) = joined.map_err(|error| environment.fail(error, &client))?
-        else {
-            return Ok(None);
-        };
+        let (member, storage) = environment.join(config, &client, failure, &alarm, logger)?;
         let status = member.status();
         let backend = Backend::Member { storage: Arc::new(storage), member: Box::new(member) };
         Ok(Some((backend, status)))

@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use engine::Engine;
+use proto::tinykvext::ProblemKind;
 use proto::tinykvpb::tiny_kv_server::SERVICE_NAME;
 use raftstore::Router;
 use security::Security;
@@ -20,7 +21,6 @@ use util::metrics::{Gauge, Registry, Unit};
 use util::shutdown::Stopping;
 
 use crate::metrics::EngineMetrics;
-use crate::repair;
 
 /// How often the health status is updated.
 const HEALTH_PERIOD: Duration = Duration::from_millis(100);
@@ -70,7 +70,7 @@ impl NodeStatus {
         let bytes = registry.gauge("calls_held", Unit::Bytes, "Bytes of requests in progress");
         let limits = LimitMetrics::new(registry);
         let backend = OnceLock::new();
-        let problems = [repair::PROBLEMS, health::fitness::PROBLEMS].concat();
+        let problems = [&[ProblemKind::ReplicasDamaged][..], &health::fitness::PROBLEMS].concat();
         let diagnostics = Diagnostics::new(Arc::new(SystemClock), &problems, registry);
         diagnostics.watch_certificate(security.clone());
         NodeStatus {

@@ -13,7 +13,6 @@ const ACTIONS = {
   leaving: OF_RUNNING,
   disconnected: OF_RUNNING,
   stalled: OF_RUNNING,
-  repairing: OF_RUNNING,
   slow: [["kill", "Kill"], ["speed-up", "Speed up"]],
   "cut-off": [["kill", "Kill"], ["connect", "Connect"]],
   unresponsive: [["kill", "Kill"], ["resume", "Resume"]],

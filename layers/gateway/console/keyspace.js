@@ -20,7 +20,7 @@ const HINT = "a column is a region, in key order";
 const HINT_OF_SPANS = "a column is several regions; the more of them a store leads, the darker";
 
 /** Returns whether a store is unavailable. */
-const isAbsent = ({ state }) => ["unresponsive", "stopped", "cut-off", "stalled", "repairing"].includes(state);
+const isAbsent = ({ state }) => ["unresponsive", "stopped", "cut-off", "stalled"].includes(state);
 
 /** Returns the URL that a region or a span links to. */
 export function linkOf({ id, from, to }) {

@@ -76,7 +76,6 @@ const STATES = {
   disconnected: "no heartbeats",
   "cut-off": "cut off",
   stalled: "no progress",
-  repairing: "being repaired",
   unresponsive: "no response",
   stopped: "stopped",
   leaving: "being removed",

@@ -63,6 +63,12 @@ pub struct Store {
     /// Why the store has failed to start, if it has said so.
     #[serde(skip)]
     pub failure: String,
+    /// How the store describes its damage, as in `is damaged: kv/000012.sst is corrupt`. Empty if it has none.
+    #[serde(skip)]
+    pub damage: String,
+    /// Why the scheduler cannot move the replicas of this damaged store. Empty if it knows of no obstacle.
+    #[serde(skip)]
+    pub obstacle: String,
     /// Whether an administrator has drained the store (evicted its leaders).
     #[serde(skip)]
     pub is_drained: bool,
@@ -97,8 +103,6 @@ pub enum StoreState {
     CutOff,
     /// The store responds, but its disk or its apply thread makes no progress.
     Stalled,
-    /// The store serves only its diagnostics, while it purges corrupt files or replaces itself.
-    Repairing,
     /// The store does not respond, although it may accept connections.
     Unresponsive,
     /// No process listens at the store's address.
@@ -190,10 +194,17 @@ impl Cluster {
     }
 }
 
+impl Store {
+    /// Returns whether the store has corrupt or unreadable files.
+    pub fn is_damaged(&self) -> bool {
+        !self.damage.is_empty()
+    }
+}
+
 impl StoreState {
     /// Returns whether the store does not respond, for whatever reason.
     pub fn is_unresponsive(self) -> bool {
-        matches!(self, StoreState::Repairing | StoreState::Unresponsive | StoreState::Stopped)
+        matches!(self, StoreState::Unresponsive | StoreState::Stopped)
     }
 
     /// Returns whether the store is unavailable to the cluster.

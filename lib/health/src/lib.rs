@@ -10,6 +10,7 @@
 
 mod assess;
 mod cluster;
+mod damage;
 pub mod fitness;
 mod garbage;
 mod gateways;
@@ -26,6 +27,6 @@ pub use crate::assess::{Assessment, Level, Problem, assess};
 pub use crate::cluster::{Cluster, Region, Store, StoreState};
 pub use crate::garbage::describe_garbage;
 pub use crate::gateways::{Gateway, describe as describe_gateways};
-pub use crate::maintenance::{serve_blocker, stop_blocker};
+pub use crate::maintenance::{serve_blocker, stop_blocker, weak_companions};
 pub use crate::monitor::{Monitor, SCHEDULER_TIMEOUT, STORE_TIMEOUT, user_key};
 pub use crate::schedulers::describe as describe_schedulers;

@@ -1,12 +1,36 @@
 //! Decides whether a store can be stopped for maintenance, and whether it is back in service.
 
+use std::collections::BTreeSet;
+
 use proto::StoreId;
 
-use crate::cluster::{Cluster, Region, StoreState};
+use crate::cluster::{Cluster, Region, Store, StoreState};
 
-/// Returns why a store must not be stopped now. All drained stores may stop together with it.
-pub fn stop_blocker(cluster: &Cluster, id: StoreId) -> Option<String> {
-    let mut lost = cluster.unreliable();
+/// Returns a sentence about each unfit, almost full or damaged store on which the regions of a store would depend without it.
+pub fn weak_companions(cluster: &Cluster, id: StoreId) -> Vec<String> {
+    let regions = cluster.regions.iter().filter(|region| region.stores.contains(&id));
+    let companions: BTreeSet<_> = regions.flat_map(|region| &region.stores).collect();
+    let describe = |store: &Store| {
+        // A damaged store is unfit too, so the most specific state comes first.
+        let state = if store.is_damaged() {
+            "damaged"
+        } else if store.is_almost_full {
+            "almost full"
+        } else if store.state == StoreState::Slow {
+            "unfit"
+        } else {
+            return None;
+        };
+        Some(format!("store {} is {state}", store.id))
+    };
+    let others = cluster.stores.iter().filter(|it| it.id != id && companions.contains(&it.id));
+    others.filter_map(describe).collect()
+}
+
+/// Returns why a store must not be stopped now. All drained stores may stop together with it. An almost full store counts
+/// towards the remaining majority only if the administrator `accepts_weak` stores, because its regions then take no new data.
+pub fn stop_blocker(cluster: &Cluster, id: StoreId, accepts_weak: bool) -> Option<String> {
+    let mut lost = if accepts_weak { cluster.absent() } else { cluster.unreliable() };
     lost.extend(cluster.stores_that(|store| store.is_drained || store.id == id));
     blocker(cluster, id, |region| {
         (region.spare(&lost) < 0).then(|| format!("region {} would lose its majority", region.id))
@@ -49,7 +73,6 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::cluster::Store;
 
     #[test]
     fn a_store_may_stop_only_while_the_others_make_progress() {
@@ -76,8 +99,10 @@ mod tests {
                 regions: Arc::new(vec![region]),
                 ..Cluster::default()
             };
-            let blockers =
-                [stop_blocker(&cluster, StoreId::new(1)), serve_blocker(&cluster, StoreId::new(3))];
+            let blockers = [
+                stop_blocker(&cluster, StoreId::new(1), false),
+                serve_blocker(&cluster, StoreId::new(3)),
+            ];
             assert_eq!(blockers.map(|blocker| blocker.is_none()), expected, "case {case}");
         }
     }

@@ -249,6 +249,7 @@ fn store(status: StoreStatus) -> Option<Store> {
         zone,
         state,
         failure: status.failure,
+        obstacle: status.obstacle,
         is_drained,
         capacity,
         available,

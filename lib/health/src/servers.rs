@@ -53,6 +53,7 @@ impl Servers {
             }
             if let Some(store) = cluster.stores.iter_mut().find(|it| it.address == address) {
                 store.state = refine(store.state, &response);
+                store.damage = response.as_ref().ok().and_then(damage).unwrap_or_default();
             }
             if let Some(why) = certificate_error(&response) {
                 let text = format!("{name} fails the TLS handshake: {why}.");
@@ -111,7 +112,8 @@ fn refine(state: StoreState, response: &Result<ServerInfoResponse, InfoError>) -
         info.report.as_ref().is_some_and(|it| it.fitness() == Fitness::Unfit)
     };
     match response {
-        Ok(info) if info.is_repairing => StoreState::Repairing,
+        // A store of version 0.6.0 that is replacing itself serves nothing else, but needs no start.
+        Ok(info) if info.is_repairing => StoreState::Unresponsive,
         Ok(info) if is_unfit(info) && state == StoreState::Up => StoreState::Slow,
         // A store that fails the TLS handshake is not stopped, so starting it would not help.
         Err(_) if certificate_error(response).is_some() => StoreState::Unresponsive,
@@ -126,32 +128,22 @@ fn certificate_error(response: &Result<ServerInfoResponse, InfoError>) -> Option
     }
 }
 
-/// Returns whether a store has corrupt or different data, so that its replicas may not replace those of another.
-pub(crate) fn has_damage(cluster: &Cluster) -> bool {
-    let mut kinds = cluster.reported.iter().map(|(kind, _)| kind);
-    kinds.any(|kind| {
-        matches!(
-            kind,
-            ProblemKind::ReplicasDamaged | ProblemKind::RepairBlocked | ProblemKind::ReplicasDiffer
-        )
-    })
+/// Returns how a store describes its damage, if it has any.
+fn damage(info: &ServerInfoResponse) -> Option<String> {
+    let kinds = [ProblemKind::ReplicasDamaged, ProblemKind::RepairBlocked];
+    let found = info.problems.iter().find(|problem| kinds.contains(&problem.kind()))?;
+    Some(found.text.clone())
 }
 
 /// Assesses the first problem of a kind.
 pub(crate) fn reported(cluster: &Cluster, kind: ProblemKind) -> Option<Assessment> {
     let (_, title) = cluster.reported.iter().find(|(found, _)| *found == kind)?;
     let (text, advice) = match kind {
-        ProblemKind::ReplicasDamaged => (
-            "Once the other stores have verified its regions, it deletes its data and joins again.",
-            "If this happens again, replace its disk.",
-        ),
+        // The advice depends on the rest of the cluster, so the module `damage` gives it.
+        ProblemKind::ReplicasDamaged | ProblemKind::RepairBlocked => return None,
         ProblemKind::ReplicasDiffer => (
             "Reads of these keys may be wrong. The scheduler removes no replica of them.",
             "Keep all data directories, and run `tinykv-ctl check`. docs/operate/corruption.md explains how to choose a replica.",
-        ),
-        ProblemKind::RepairBlocked => (
-            "Reads of the corrupt blocks may fail.",
-            "Keep all data directories. docs/operate/corruption.md has the steps for each reason.",
         ),
         ProblemKind::MetadataDamaged => (
             "It cannot lead.",
@@ -183,8 +175,6 @@ pub(crate) fn reported(cluster: &Cluster, kind: ProblemKind) -> Option<Assessmen
         ),
         ProblemKind::Unknown => ("", "Run the same version on all machines."),
     };
-    let ends_by_itself = kind == ProblemKind::ReplicasDamaged;
-    let level = if ends_by_itself { Level::Repairing } else { Level::Action };
     // If many servers are unfit, the cause is probably not on the one that the title names.
     let count = cluster.reported.iter().filter(|(found, _)| *found == kind).count();
     let text = if kind == ProblemKind::Unfit && count > 1 {
@@ -192,5 +182,5 @@ pub(crate) fn reported(cluster: &Cluster, kind: ProblemKind) -> Option<Assessmen
     } else {
         text.to_owned()
     };
-    Some(assessment(level, title, text, advice))
+    Some(assessment(Level::Action, title, text, advice))
 }

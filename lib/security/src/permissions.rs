@@ -87,7 +87,7 @@ fn store_extension(method: &str) -> Option<Class> {
         "BatchRaft" => Class::Raft,
         "ListUnlocked" => Class::Locks,
         // ComputeHash changes nothing, but reads all data of a region on each of its stores.
-        "TransferLeader" | "RemovePeer" | "ComputeHash" | "Scrub" => Class::Repairs,
+        "TransferLeader" | "RemovePeer" | "ComputeHash" => Class::Repairs,
         "AddPeer" => Class::Administration,
         _ => return None,
     })

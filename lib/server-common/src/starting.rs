@@ -1,4 +1,4 @@
-//! The port of a server whose start takes long: a scheduler waits for etcd, or a store repairs itself. It serves only the
+//! The port of a scheduler that waits for etcd. It serves only the
 //! diagnostics, by which the founders of a cluster agree, and `status` explains an outage.
 
 use std::io;

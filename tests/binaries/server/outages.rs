@@ -45,7 +45,8 @@ async fn status_detects_a_down_store_without_heartbeats() {
     assert_eq!(
         health::stop_blocker(
             &health::Monitor::new(client.admin()).sample().await,
-            StoreId::new(stores[1].id)
+            StoreId::new(stores[1].id),
+            false
         ),
         None
     );
@@ -54,7 +55,8 @@ async fn status_detects_a_down_store_without_heartbeats() {
     assert!(
         health::stop_blocker(
             &health::Monitor::new(client.admin()).sample().await,
-            StoreId::new(stores[1].id)
+            StoreId::new(stores[1].id),
+            false
         )
         .is_some()
     );

@@ -478,7 +478,10 @@ mod tests {
                     expires: Period::secs(3600),
                 }),
             ),
-            ("store drain 3", Command::Store(StoreCommand::Drain { id: StoreId::new(3) })),
+            (
+                "store drain 3",
+                Command::Store(StoreCommand::Drain { id: StoreId::new(3), yes: false }),
+            ),
             ("status", Command::Status),
             (
                 "rolling-restart reboot",

@@ -50,7 +50,7 @@ pub(crate) async fn replicas(session: &Session, progress: Progress<'_>) -> Resul
     }
     if !different.is_empty() {
         let hint = "remove no readable replica yet, because two equal ones may lack the same data; docs/operate/corruption.md \
-                    explains how to choose; a store that cannot read its data repairs itself if a majority is intact";
+                    explains how to choose; for a store that cannot read its data, follow the advice of `status`";
         return Err(CtlError::failed(different.join("\n")).hint(hint));
     }
     if !incomplete.is_empty() {

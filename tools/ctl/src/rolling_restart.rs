@@ -225,7 +225,7 @@ impl RollingRestart {
                 Ok(session.client.scheduler().change_store(id, StoreChange::Drain).await?)
             };
             retry(START_TIMEOUT, report, drain).await?;
-            store::run(session, StoreCommand::Drain { id }, report).await?;
+            store::wait_until_drained(session, id, report).await?;
             self.restart(session, server, report).await?;
             store::run(session, StoreCommand::Wait { id }, report).await?;
             store::run(session, StoreCommand::Resume { id }, report).await

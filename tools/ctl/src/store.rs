@@ -50,6 +50,9 @@ pub enum StoreCommand {
     Drain {
         /// Id of the store.
         id: StoreId,
+        /// Go on even if its regions would depend on stores that are unfit, almost full or damaged.
+        #[arg(long)]
+        yes: bool,
     },
     /// Undo `remove` or `drain`: the store gets replicas and leaders again.
     Resume {
@@ -80,9 +83,10 @@ pub(crate) async fn run(
             forget(session, id, &mut progress).await?;
             Ok(output(&status(session, id).await?))
         }
-        StoreCommand::Drain { id } => {
+        StoreCommand::Drain { id, yes } => {
+            check_companions(session, id, yes, &mut progress).await?;
             scheduler.change_store(id, StoreChange::Drain).await?;
-            drain(session, id, &mut progress).await
+            drain(session, id, yes, &mut progress).await
         }
         StoreCommand::Resume { id } => {
             scheduler.change_store(id, StoreChange::Resume).await?;
@@ -138,8 +142,44 @@ async fn remove(session: &Session, id: StoreId, progress: &mut StatusLine<'_>) -
     }
 }
 
+/// Names the weak stores on which the regions of a store would depend. Fails if there are any, unless the administrator
+/// `accepts` that.
+async fn check_companions(
+    session: &Session,
+    id: StoreId,
+    accepts: bool,
+    progress: &mut StatusLine<'_>,
+) -> Result<()> {
+    let cluster = health::Monitor::new(session.client.admin()).sample().await;
+    let weak = health::weak_companions(&cluster, id);
+    if weak.is_empty() {
+        return Ok(());
+    }
+    let warning =
+        format!("without store {id}, its regions depend on weak stores: {}", weak.join(", "));
+    if !accepts {
+        let hint = "writes may stall or be rejected while the store is away; add a store first, or repeat this with --yes";
+        return Err(CtlError::failed(warning).hint(hint));
+    }
+    (progress.report)(Report::Notice(warning));
+    Ok(())
+}
+
 /// Waits until a store leads no region, and can stop without a loss of a majority.
-async fn drain(session: &Session, id: StoreId, progress: &mut StatusLine<'_>) -> Result<Output> {
+pub(crate) async fn wait_until_drained(
+    session: &Session,
+    id: StoreId,
+    report: Progress<'_>,
+) -> Result<Output> {
+    drain(session, id, false, &mut StatusLine { last: String::new(), report }).await
+}
+
+async fn drain(
+    session: &Session,
+    id: StoreId,
+    accepts_weak: bool,
+    progress: &mut StatusLine<'_>,
+) -> Result<Output> {
     loop {
         let status = status(session, id).await?;
         if !status.store.as_ref().is_some_and(|store| store.is_drained) {
@@ -149,10 +189,8 @@ async fn drain(session: &Session, id: StoreId, progress: &mut StatusLine<'_>) ->
             progress.update(format!("store {id}: leaders left: {}", status.leaders));
         } else {
             let obstacle = if status.obstacle.is_empty() {
-                health::stop_blocker(
-                    &health::Monitor::new(session.client.admin()).sample().await,
-                    id,
-                )
+                let cluster = health::Monitor::new(session.client.admin()).sample().await;
+                health::stop_blocker(&cluster, id, accepts_weak)
             } else {
                 Some(status.obstacle.clone())
             };
@@ -199,6 +237,7 @@ pub(crate) fn describe(status: &StoreStatus) -> String {
         StoreState::Tombstone => return "removed".to_owned(),
         StoreState::Offline => "being removed",
         StoreState::Up if is_drained => "drained",
+        StoreState::Up if status.stats.as_ref().is_some_and(|stats| stats.is_damaged) => "damaged",
         StoreState::Up => "up",
     };
     let seconds = status.silent_seconds;

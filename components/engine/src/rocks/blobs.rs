@@ -113,7 +113,9 @@ impl BlobGc {
                 tree: engine.property(cf, properties::LIVE_SST_FILES_SIZE),
             };
             let before = current[cf.index()];
-            let parts = blobs.parts(space, *is_idle, before > 0);
+            // GC would read every blob file sooner or later, also a damaged one.
+            let parts =
+                if engine.is_damaged() { 0 } else { blobs.parts(space, *is_idle, before > 0) };
             if parts == before {
                 continue;
             }

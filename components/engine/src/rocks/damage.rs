@@ -1,31 +1,39 @@
-//! The record of an engine's corrupt files, which outlives the process that has found them.
+//! The record of an engine's damaged files, which outlives the process that has found them.
 //!
-//! It is a directory with one file for each entry, and the name alone counts, so no entry can be written in part. The entry
-//! of a corrupt file contains the first error. It is not synced: if it is lost, the corruption is found again.
+//! | directory | lists the files that | an entry goes |
+//! |---|---|---|
+//! | `DAMAGED` | have a wrong checksum, or are missing | never |
+//! | `UNREADABLE` | the disk has failed to read | when the file can be read again |
+//!
+//! Each entry is a file of its own, and its name alone counts, so no entry can be written in part. It contains the first error,
+//! for the administrator. It is not synced: if it is lost, the damage is found again.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 
 use super::failure::on_write;
 use super::{Rocks, scrub};
-use crate::error::UNREADABLE;
-use crate::{Engine as _, Result};
+use crate::{Engine as _, Error, Result};
 
-/// The entry for an error that names no file.
+const CORRUPT: &str = "DAMAGED";
+const UNREADABLE: &str = "UNREADABLE";
+
+/// The entry for corruption whose error names no file.
 const UNKNOWN: &str = "unknown";
 
 /// The damage of one engine.
 #[derive(Clone, Debug)]
 pub struct Damage {
-    directory: PathBuf,
+    engine: PathBuf,
 }
 
 impl Damage {
     /// Returns the record of the engine in this directory.
     pub fn of(engine: &Path) -> Self {
-        Damage { directory: engine.join("DAMAGED") }
+        Damage { engine: engine.to_owned() }
     }
 
     /// Returns whether a path is that of an SST or blob file.
@@ -33,86 +41,95 @@ impl Damage {
         path.extension().is_some_and(|it| it == "sst" || it == "blob")
     }
 
-    /// Returns the names of the corrupt files, and the flags.
-    pub fn entries(&self) -> BTreeSet<String> {
-        let entries = fs::read_dir(&self.directory).into_iter().flatten().flatten();
+    /// Returns the names of the corrupt files.
+    pub fn corrupt(&self) -> BTreeSet<String> {
+        self.list(CORRUPT)
+    }
+
+    /// Returns the names of the files of which a read has failed.
+    pub fn unreadable(&self) -> BTreeSet<String> {
+        self.list(UNREADABLE)
+    }
+
+    /// Returns whether no damage is known.
+    pub fn is_empty(&self) -> bool {
+        self.corrupt().is_empty() && self.unreadable().is_empty()
+    }
+
+    /// Records the damage that an error reports, if it reports any.
+    pub fn record(&self, error: &Error) {
+        if let Error::Corrupt { path, reason } = error {
+            self.add_corrupt(data_file_name(path).unwrap_or(UNKNOWN), reason);
+        }
+        // Without its other files an engine does not run at all, so the next start shows whether they can be read.
+        if let Error::Unreadable { path, reason } = error
+            && let Some(name) = data_file_name(path)
+        {
+            self.add(UNREADABLE, name, reason);
+        }
+    }
+
+    /// Records corruption under a name.
+    pub fn add_corrupt(&self, name: &str, reason: &str) {
+        self.add(CORRUPT, name, reason);
+    }
+
+    /// Reads the unreadable files again, and forgets those that the disk now delivers. It stops at the first one that still
+    /// fails, because the engine stays damaged then, and a failing disk may need seconds for each attempt.
+    pub fn forget_readable(&self) {
+        for name in self.unreadable() {
+            if !scrub::is_readable(&self.engine.join(&name)) {
+                return;
+            }
+            // If this fails, the next call tries again.
+            let _ = fs::remove_file(self.engine.join(UNREADABLE).join(name));
+        }
+    }
+
+    fn list(&self, directory: &str) -> BTreeSet<String> {
+        let entries = fs::read_dir(self.engine.join(directory)).into_iter().flatten().flatten();
         entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
     }
 
-    /// Returns whether no corruption is known.
-    pub fn is_empty(&self) -> bool {
-        self.entries().is_empty()
-    }
-
-    /// Records a corrupt file.
-    pub fn add(&self, file: &Path, reason: &str) {
-        let name = file.file_name().and_then(|name| name.to_str());
-        let name = name.filter(|_| Self::is_data_file(file)).unwrap_or(UNKNOWN);
-        // The caller is already reporting an error, and the next read of the file tries again.
-        let _ = self.create(name, reason);
-    }
-
-    /// Forgets the files of which a read had failed, if they can be read now. An I/O error may come from a bad sector, but
-    /// also from a network disk that was away for a moment.
-    pub fn forget_readable(&self) -> io::Result<()> {
-        for name in self.entries() {
-            let entry = self.directory.join(&name);
-            let was_unreadable = fs::read_to_string(&entry)?.contains(UNREADABLE);
-            if was_unreadable && scrub::is_readable(&self.directory.with_file_name(name)) {
-                fs::remove_file(entry)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Returns whether a flag is set.
-    pub fn has_flag(&self, name: &str) -> bool {
-        self.directory.join(name).exists()
-    }
-
-    /// Sets a flag durably. It is deleted together with the engine.
-    pub fn set_flag(&self, name: &str) -> io::Result<()> {
-        self.create(name, "")?;
-        File::open(&self.directory)?.sync_all()?;
-        File::open(self.directory.join(".."))?.sync_all()
-    }
-
-    /// Clears a flag durably.
-    pub fn clear_flag(&self, name: &str) -> io::Result<()> {
-        if !self.has_flag(name) {
-            return Ok(());
-        }
-        fs::remove_file(self.directory.join(name))?;
-        File::open(&self.directory)?.sync_all()
-    }
-
-    /// Creates an entry, unless it exists.
-    fn create(&self, name: &str, content: &str) -> io::Result<()> {
-        // If this fails although the directory is missing, the next line fails too.
-        let _ = fs::create_dir(&self.directory);
-        match File::create_new(self.directory.join(name)) {
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
-            created => created?.write_all(content.as_bytes()),
+    /// Creates an entry, unless it exists. A failure is ignored, because the caller is already reporting an error, and the
+    /// next read of the file tries again.
+    fn add(&self, directory: &str, name: &str, reason: &str) {
+        let directory = self.engine.join(directory);
+        let _ = fs::create_dir(&directory);
+        if let Ok(mut entry) = File::create_new(directory.join(name)) {
+            let _ = entry.write_all(reason.as_bytes());
         }
     }
 }
 
+fn data_file_name(path: &Path) -> Option<&str> {
+    path.file_name()?.to_str().filter(|_| Damage::is_data_file(path))
+}
+
 impl Rocks {
-    /// Lets the column families without a corrupt SST file compact, because a damaged store may have to run for long.
-    pub(super) fn resume_intact_compactions(&self) -> Result<()> {
-        let damaged = Damage::of(self.path()).entries();
-        if !self.is_damaged || damaged.contains(UNKNOWN) {
-            return Ok(());
-        }
+    /// Returns whether the engine avoids the work that would read a damaged file.
+    pub(super) fn is_damaged(&self) -> bool {
+        self.is_damaged.load(Ordering::Relaxed)
+    }
+
+    /// Lets only the column families without a damaged SST file compact. A compaction that reads such a file would make
+    /// RocksDB reject all writes. The other families go on, because a damaged store may have to run for long.
+    pub(super) fn compact_only_intact_files(&self) -> Result<()> {
+        let damage = Damage::of(self.path());
+        let damaged = &damage.corrupt() | &damage.unreadable();
+        self.is_damaged.store(!damaged.is_empty(), Ordering::Relaxed);
+        let mut result = Ok(());
         for &cf in self.layout().cfs() {
             let files = self.files(cf)?;
-            if files.iter().any(|file| damaged.contains(file.name.trim_start_matches('/'))) {
-                continue;
+            let is_affected = damaged.contains(UNKNOWN)
+                || files.iter().any(|file| damaged.contains(file.name.trim_start_matches('/')));
+            let options =
+                [("disable_auto_compactions", if is_affected { "true" } else { "false" })];
+            // The options take effect even if RocksDB then fails to save them, so an error does not end the loop.
+            if let Err(error) = self.db().set_options_cf(self.opened.handle(cf), &options) {
+                result = Err(on_write(self.path(), "changing the options", &error));
             }
-            let options = [("disable_auto_compactions", "false")];
-            let changed = self.db().set_options_cf(self.opened.handle(cf), &options);
-            changed.map_err(|error| on_write(self.path(), "changing the options", &error))?;
         }
-        Ok(())
+        result
     }
 }

@@ -12,6 +12,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;
 
+use super::failure::on_own_read;
 use super::{OpenMode, synced};
 use crate::{Error, FORMAT, Layout, Result};
 
@@ -64,11 +65,14 @@ pub(super) fn prepare(path: &Path, layout: Layout, mode: OpenMode) -> Result<boo
             "all users of this machine can write to it; run `chmod o-w` on it first".to_owned(),
         ));
     }
-    if !path.join(CURRENT).exists() && holds_data(path) {
+    // A disk that fails for a moment must not make the file look missing, because that would be final.
+    let current = path.join(CURRENT).try_exists();
+    let holds_engine =
+        current.map_err(|source| on_own_read(path, "looking for CURRENT", source))?;
+    if !holds_engine && holds_data(path) {
         let reason = "the file CURRENT is missing; nothing was deleted".to_owned();
         return Err(Error::Corrupt { path: path.to_owned(), reason });
     }
-    let holds_engine = path.join(CURRENT).exists();
     if !holds_engine && mode == OpenMode::MustExist {
         return Err(reject("it holds no engine; check the path".to_owned()));
     }
@@ -84,7 +88,7 @@ fn label(path: &Path) -> Result<String> {
     match fs::read(path.join(ENGINE)) {
         Ok(label) => Ok(String::from_utf8_lossy(&label).trim_end().to_owned()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
-        Err(source) => Err(Error::io(path, "reading the file ENGINE", source)),
+        Err(source) => Err(on_own_read(path, "reading the file ENGINE", source)),
     }
 }
 

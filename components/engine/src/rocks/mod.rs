@@ -28,7 +28,7 @@ mod wal;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -70,8 +70,8 @@ pub struct Rocks {
     /// The synced position of the WAL. A reader does not keep it.
     synced: Option<Mutex<SyncedPosition>>,
     poison: Poison,
-    /// Whether the engine was opened with corrupt files, which no compaction may read.
-    is_damaged: bool,
+    /// Whether the engine has damaged files, which no compaction may read.
+    is_damaged: AtomicBool,
     deleted: Mutex<reclaim::DeletedRanges>,
     /// The number of calls of [`Engine::reclaim`].
     reclaims: AtomicU64,
@@ -107,7 +107,7 @@ impl Rocks {
             opened: Arc::new(opened),
             synced: synced.map(Mutex::new),
             poison: Poison::default(),
-            is_damaged: false,
+            is_damaged: AtomicBool::new(false),
             deleted: Mutex::default(),
             reclaims: AtomicU64::default(),
             sweeps: Mutex::default(),
@@ -323,7 +323,7 @@ impl Engine for Rocks {
 
     fn reclaim(&self, space: DiskSpace) -> Result<()> {
         self.poison.check()?;
-        if self.is_damaged {
+        if self.is_damaged() {
             return Ok(());
         }
         self.blob_gc.note_load(self);
@@ -332,7 +332,12 @@ impl Engine for Rocks {
 
     fn adjust_blob_gc(&self, space: DiskSpace) -> Result<()> {
         self.poison.check()?;
-        if self.is_damaged { Ok(()) } else { self.blob_gc.adjust(self, space) }
+        self.blob_gc.adjust(self, space)
+    }
+
+    fn adjust_to_damage(&self) -> Result<()> {
+        self.poison.check()?;
+        self.compact_only_intact_files()
     }
 
     fn scrub(&self, pace: &mut dyn FnMut() -> bool) -> Result<()> {

@@ -72,7 +72,9 @@ impl Engines {
         let opener = Opener { is_for_store: true, ..Opener::new(config) };
         let raft = opener.open(&raft, Layout::Raft, mode, Recovery::Strict)?;
         let kv = opener.open(&kv, Layout::Kv, mode, Recovery::PointInTime)?;
-        kv.resume_intact_compactions()?;
+        if kv.is_damaged() {
+            kv.compact_only_intact_files()?;
+        }
         Ok(Engines::new(Arc::new(kv), Arc::new(raft)))
     }
 }
@@ -95,7 +97,7 @@ pub(super) struct Opener<'a> {
     config: &'a Config,
     cache: Cache,
     buffers: WriteBufferManager,
-    /// A store replaces itself after damage to either engine, and must keep running until then.
+    /// A store keeps running after damage to either engine, until its replicas have moved.
     is_for_store: bool,
 }
 
@@ -123,14 +125,14 @@ impl<'a> Opener<'a> {
         let candidates = Candidates::list(path);
         let attempt = Attempt { opener: self, path, layout, recovery, manifest, is_damaged };
         let (db, options) = match attempt.open(attempt.options(), exists) {
-            Err(error) if is_damaged && layout == Layout::Kv && error.is_corrupt() => {
+            Err(error) if is_damaged && layout == Layout::Kv && error.is_damage() => {
                 attempt.open_despite_tables()?
             }
             result => result?,
         };
         let synced = Some(SyncedPosition::open(path)?);
         let opened = Opened { db, options, path: path.to_owned(), layout, _lock: None };
-        let engine = Rocks { is_damaged, ..Rocks::new(opened, synced) };
+        let engine = Rocks { is_damaged: is_damaged.into(), ..Rocks::new(opened, synced) };
         candidates.remove_orphans(&engine);
         Ok(engine)
     }
@@ -156,7 +158,7 @@ impl Attempt<'_> {
         Ok((db.map_err(|error| on_open(self.path, &error))?, options))
     }
 
-    /// Opens an engine in which an SST file is missing, or has a corrupt index or footer. Reads that need this file fail.
+    /// Opens an engine in which an SST file is missing, or has a damaged index or footer. Reads that need this file fail.
     ///
     /// RocksDB accepts such a file only without its paranoid checks, but then it also skips corrupt WAL records. So the
     /// WAL is first replayed and flushed with the checks. That mode opens the files later, and then rejects all writes.

@@ -47,7 +47,7 @@ fn open_one(opener: &Opener<'_>, path: &Path, layout: Layout) -> Result<Rocks> {
     let is_damaged = layout == Layout::Kv && !Damage::of(path).is_empty();
     let db = match attempt.open_read_only(&options) {
         // Like its store, a tool does without the files that are known to be corrupt.
-        Err(error) if is_damaged && error.is_corrupt() => {
+        Err(error) if is_damaged && error.is_damage() => {
             options.set_paranoid_checks(false);
             attempt.open_read_only(&options)?
         }

@@ -6,8 +6,7 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::Path;
 
-use rustix::io::Errno;
-
+use super::failure::on_own_read;
 use super::{Damage, Rocks};
 use crate::{Error, Result};
 
@@ -21,23 +20,23 @@ pub(super) fn run(engine: &Rocks, pace: &mut dyn FnMut() -> bool) -> Result<()> 
     for (name, expected) in engine.manifest_files()? {
         let Some(expected) = expected else { continue };
         let path = engine.path().join(&name);
-        let reason = match checksum(&path, pace) {
+        let corrupt = |reason: String| Error::Corrupt { path: path.clone(), reason };
+        let error = match checksum(&path, pace) {
             Ok(None) => break,
             Ok(Some(found)) if found == expected => continue,
-            Ok(Some(_)) => "the file does not match its checksum".to_owned(),
+            Ok(Some(_)) => corrupt("the file does not match its checksum".to_owned()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 // A compaction may have removed it.
                 if !engine.manifest_files()?.contains_key(&name) {
                     continue;
                 }
-                error.to_string()
+                corrupt(error.to_string())
             }
-            Err(error) if Errno::from_io_error(&error) == Some(Errno::IO) => error.to_string(),
-            Err(source) => return Err(Error::io(&path, "scrubbing", source)),
+            Err(source) => on_own_read(&path, "scrubbing", source),
         };
         // On a full disk the record may fail, so the caller also gets an error.
-        damage.add(&path, &reason);
-        result = Err(Error::Corrupt { path, reason });
+        damage.record(&error);
+        result = Err(error);
     }
     result
 }

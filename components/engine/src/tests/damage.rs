@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
+use std::sync::Arc;
 
 use proptest::prelude::*;
 use util::Rng;
 
 use crate::{
-    Cf, Config, Damage, Durability, Engine, Engines, KeyRange, Layout, OpenMode, Recovery, Result,
-    Rocks, WriteBatch,
+    Cf, Config, Damage, Durability, Engine, Engines, Error, KeyRange, Layout, OpenMode, Recovery,
+    Result, Rocks, WriteBatch,
 };
 
 type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
@@ -65,7 +66,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(16))]
 
     #[test]
-    fn a_damaged_engine_takes_writes_and_never_reads_wrongly(seed: u64, cf in prop::sample::select(&[Cf::Default, Cf::Write, Cf::Raw][..])) {
+    fn a_damaged_engine_takes_writes_and_never_reads_wrongly(seed: u64, restarts: bool, cf in prop::sample::select(&[Cf::Default, Cf::Write, Cf::Raw][..])) {
         let mut rng = Rng::new(seed);
         let home = tempfile::tempdir().unwrap();
         let path = home.path().join("kv");
@@ -88,10 +89,14 @@ proptest! {
         content[offset] ^= 1 << rng.below(8);
         fs::write(file, content).unwrap();
         prop_assert!(engine.scrub(&mut || true).is_err_and(|error| error.is_corrupt()));
-        prop_assert!(damage.entries().iter().eq([file.file_name().unwrap().to_str().unwrap()]));
-        drop(engine);
-
-        let engine = Engines::open(home.path(), &config, OpenMode::MustExist).unwrap().kv;
+        prop_assert!(damage.corrupt().iter().eq([file.file_name().unwrap().to_str().unwrap()]));
+        let engine: Arc<dyn Engine> = if restarts {
+            drop(engine);
+            Engines::open(home.path(), &config, OpenMode::MustExist).unwrap().kv
+        } else {
+            engine.adjust_to_damage().unwrap();
+            Arc::new(engine)
+        };
         // These files would start a compaction, which would meet the corrupt one.
         for _ in 0..20 {
             let mut batch = WriteBatch::new();
@@ -113,19 +118,19 @@ proptest! {
 fn only_a_file_that_was_unreadable_and_no_longer_is_can_be_forgotten() {
     let home = tempfile::tempdir().unwrap();
     let damage = Damage::of(home.path());
-    let bad_sector = std::io::Error::from(rustix::io::Errno::IO).to_string();
-    for (name, reason) in [("1.sst", "checksum mismatch"), ("2.sst", &bad_sector)] {
+    let unreadable = |name: &str| Error::Unreadable { path: name.into(), reason: String::new() };
+    for name in ["1.sst", "2.sst"] {
         fs::write(home.path().join(name), "content").unwrap();
-        damage.add(Path::new(name), reason);
-        damage.add(Path::new(name), &bad_sector);
+        damage.record(&unreadable(name));
     }
+    damage.record(&Error::Corrupt { path: "1.sst".into(), reason: String::new() });
     // The reads of a directory fail.
     fs::create_dir(home.path().join("3.sst")).unwrap();
-    damage.add(Path::new("3.sst"), &bad_sector);
-    damage.set_flag("flag").unwrap();
+    damage.record(&unreadable("3.sst"));
 
-    damage.forget_readable().unwrap();
-    assert_eq!(Vec::from_iter(damage.entries()), ["1.sst", "3.sst", "flag"]);
+    damage.forget_readable();
+    assert_eq!(Vec::from_iter(damage.corrupt()), ["1.sst"]);
+    assert_eq!(Vec::from_iter(damage.unreadable()), ["3.sst"]);
 }
 
 #[test]
@@ -150,8 +155,9 @@ fn an_engine_with_a_missing_file_still_checks_its_wal() {
         drop(engine);
         let table = newest("sst");
         fs::remove_file(&table).unwrap();
-        assert!(open().is_err_and(|error| error.is_corrupt()));
-        Damage::of(&path).add(&table, "it is missing");
+        let error = open().err().unwrap();
+        assert!(error.is_corrupt(), "{error}");
+        Damage::of(&path).record(&error);
 
         if is_wal_corrupt {
             let mut wal = fs::read(newest("log")).unwrap();

@@ -60,7 +60,7 @@ fn built_already(manager: &SnapManager, id: SnapId) -> Result<Option<Manifest>> 
     match guard.check() {
         Ok(()) => Ok(Some(guard.manifest().clone())),
         // The corrupt files are deleted at the end of this use, and the snapshot is built again.
-        Err(super::Error::Corrupt { .. }) => Ok(None),
+        Err(super::Error::Corrupt { .. } | super::Error::Unreadable { .. }) => Ok(None),
         Err(error) => Err(error),
     }
 }

@@ -75,7 +75,7 @@ impl Outgoing {
             if source.kind() == io::ErrorKind::UnexpectedEof {
                 return Error::corrupt(&path, "it became shorter");
             }
-            Error::unreadable(&path, &source)
+            Error::unreadable(&path, source)
         })?;
         open.checksum.update(&chunk);
         open.left -= length as u64;
@@ -113,7 +113,7 @@ impl Iterator for Outgoing {
         let chunk = self.next_chunk();
         if let Err(error) = &chunk {
             self.failed = true;
-            if let Error::Corrupt { .. } = error {
+            if let Error::Corrupt { .. } | Error::Unreadable { .. } = error {
                 self.guard.mark_obsolete();
             }
         }
@@ -159,7 +159,9 @@ impl Incoming {
             Ok(()) => return Ok(None),
             // The corrupt snapshot is deleted with its last use. Another snapshot with this key must make
             // room.
-            Err(Error::Corrupt { .. } | Error::Missing { .. }) => manager.delete(key, id.side)?,
+            Err(Error::Corrupt { .. } | Error::Unreadable { .. } | Error::Missing { .. }) => {
+                manager.delete(key, id.side)?;
+            }
             Err(error) => return Err(error),
         }
         let writing = manager.write(id, manifest.bytes())?;

@@ -108,7 +108,7 @@ impl Directory {
                 return Error::corrupt(&path, "it is missing");
             }
             if source.raw_os_error() == Some(EIO) {
-                return Error::unreadable(&path, &source);
+                return Error::unreadable(&path, source);
             }
             Error::io(&path, "opening a snapshot file", source)
         };
@@ -127,7 +127,7 @@ impl Directory {
         let mut content = Vec::new();
         file.take(META_BYTES_MAX)
             .read_to_end(&mut content)
-            .map_err(|source| Error::unreadable(&path, &source))?;
+            .map_err(|source| Error::unreadable(&path, source))?;
         Ok(content)
     }
 
@@ -145,7 +145,7 @@ impl Directory {
                     size += count as u64;
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(source) => return Err(Error::unreadable(&self.path(name), &source)),
+                Err(source) => return Err(Error::unreadable(&self.path(name), source)),
             }
         }
     }

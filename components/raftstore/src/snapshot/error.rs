@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use util::fatal::Fault;
 
-use super::key::SnapId;
+use super::key::{Side, SnapId};
 
 /// The result of most functions of this module.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -28,7 +28,7 @@ pub enum Error {
         id: SnapId,
     },
 
-    /// A file is corrupt, incomplete or unreadable. It is deleted, and the sender must send the snapshot
+    /// A file is corrupt or incomplete. It is deleted, and the sender must send the snapshot
     /// again.
     #[error("corrupt snapshot file {}: {why}", file.display())]
     Corrupt {
@@ -36,6 +36,16 @@ pub enum Error {
         file: PathBuf,
         /// What is wrong with the file.
         why: String,
+    },
+
+    /// A read of a file has failed. A snapshot that Raft has accepted is kept, because the fault may pass, and the replica has
+    /// no other data. Any other snapshot is deleted like a corrupt one.
+    #[error("cannot read the snapshot file {}: {source}", file.display())]
+    Unreadable {
+        /// The file.
+        file: PathBuf,
+        /// The error of the operating system.
+        source: io::Error,
     },
 
     /// The metadata of a snapshot is malformed.
@@ -69,14 +79,22 @@ impl Error {
     pub fn is_unusable(&self) -> bool {
         match self {
             Error::Missing { .. } | Error::Corrupt { .. } | Error::Invalid(_) => true,
-            Error::Busy { .. } | Error::Io { .. } | Error::Engine(_) => false,
+            Error::Busy { .. } | Error::Unreadable { .. } | Error::Io { .. } | Error::Engine(_) => false,
         }
+    }
+
+    /// Whether the files of a snapshot should be deleted after this error. An unreadable snapshot can be built again, but
+    /// one that was received may have been accepted.
+    pub(super) fn spoils(&self, side: Side) -> bool {
+        let is_unreadable = matches!(self, Error::Unreadable { .. });
+        matches!(self, Error::Corrupt { .. }) || (is_unreadable && side == Side::Built)
     }
 
     /// Returns the fault of the disk behind this error.
     pub(crate) fn fault(&self) -> Option<Fault> {
         match self {
             Error::Io { source, .. } => Fault::of_write(source),
+            Error::Unreadable { .. } => Some(Fault::Unreadable),
             Error::Engine(error) => error.fault(),
             Error::Busy { .. } | Error::Missing { .. } | Error::Corrupt { .. } | Error::Invalid(_) => None,
         }
@@ -86,10 +104,8 @@ impl Error {
         Error::Corrupt { file: file.to_owned(), why: why.into() }
     }
 
-    /// Returns the error for an unreadable file. A bad sector costs only this snapshot, so the store
-    /// continues.
-    pub(super) fn unreadable(file: &Path, source: &io::Error) -> Self {
-        Self::corrupt(file, format!("it cannot be read: {source}"))
+    pub(super) fn unreadable(file: &Path, source: io::Error) -> Self {
+        Error::Unreadable { file: file.to_owned(), source }
     }
 
     pub(super) fn io(path: &Path, doing: &'static str, source: io::Error) -> Self {

@@ -54,7 +54,7 @@ impl SnapManager {
             match load_manifest(&directory, id, &complete) {
                 Ok(Some(manifest)) => registry.found(id, manifest),
                 Ok(None) => remove_files(&directory, id)?,
-                Err(error @ Error::Corrupt { .. }) => {
+                Err(error) if error.spoils(id.side) => {
                     warn!(log, "corrupt snapshot discarded"; "error" => error.to_string());
                     remove_files(&directory, id)?;
                 }
@@ -260,7 +260,7 @@ impl SnapGuard {
     /// use.
     pub(super) fn check(&self) -> Result<()> {
         let outcome = self.manifest.files().iter().try_for_each(|file| self.check_file(file));
-        if let Err(Error::Corrupt { .. }) = outcome {
+        if outcome.as_ref().is_err_and(|error| error.spoils(self.id.side)) {
             self.mark_obsolete();
         }
         outcome

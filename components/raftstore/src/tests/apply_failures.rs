@@ -44,7 +44,10 @@ fn after_a_failure_clients_wait_until_the_raft_thread_has_ended() {
         let entries = vec![fixture.write(&[("a", "2")]), fixture.write(&[("b", "2")])];
         let mut waiters = fixture.begin(entries);
         let why = fixture.completions.try_take();
-        assert!(matches!(&why, Some(Completion::Failed(why)) if why.contains(expected)), "{why:?}");
+        assert!(
+            matches!(&why, Some(Completion::Failed(why)) if why.reason.contains(expected)),
+            "{why:?}"
+        );
         let later = fixture.write(&[("c", "3")]);
         waiters.extend(fixture.begin(vec![later]));
         assert!(fixture.completions.try_take().is_none(), "the failure is reported only once");

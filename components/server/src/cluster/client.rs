@@ -86,12 +86,6 @@ impl ClusterClient {
         &self.config.security
     }
 
-    /// Returns a client without cached regions, whose members could be stale.
-    pub(crate) fn new_admin(&self) -> rpc::Admin {
-        let rng = Rng::new(SystemClock.seed());
-        rpc::Admin::new(self.scheduler.clone(), self.config.clone(), Arc::new(SystemClock), rng)
-    }
-
     /// Runs `work` on the calling thread. Returns `None` if the client is closed first.
     pub(crate) fn run_until_closed<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let mut is_closed = self.is_closed.subscribe();

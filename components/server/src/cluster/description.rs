@@ -10,6 +10,7 @@ use util::clock::{Clock as _, SystemClock};
 
 use crate::config::Config;
 use crate::cpu::CpuMeter;
+use crate::damage::StoreDamage;
 use crate::disk::Disk;
 use crate::hot::Heat;
 use crate::labels::Labels;
@@ -21,7 +22,7 @@ pub(crate) struct Description {
     /// When the process started, in seconds since 1970.
     started: u32,
     disk: Arc<Disk>,
-    is_damaged: bool,
+    damage: Arc<StoreDamage>,
     cpu: Mutex<CpuMeter>,
     pub(crate) heat: Heat,
 }
@@ -31,14 +32,14 @@ impl Description {
         config: &Config,
         status_address: String,
         disk: Arc<Disk>,
-        is_damaged: bool,
+        damage: Arc<StoreDamage>,
     ) -> io::Result<Arc<Self>> {
         Ok(Arc::new(Description {
             labels: Labels::parse(&config.labels).map_err(io::Error::other)?,
             status_address,
             started: u32::try_from(SystemClock.wall().as_secs()).unwrap_or(u32::MAX),
             disk,
-            is_damaged,
+            damage,
             cpu: Mutex::new(CpuMeter::new(server_common::cores(config.cores))),
             heat: Heat::new(config.hot_regions.clone()),
         }))
@@ -54,8 +55,9 @@ impl Description {
     pub(super) fn heartbeat(&self, stats: &StoreStats) -> StoreStats {
         let mut stats = stats.clone();
         stats.start_time = self.started;
-        // A busy store gets no peers and no leaders.
-        stats.is_busy |= self.is_damaged;
+        stats.is_damaged = self.damage.is_damaged();
+        // A busy store gets no peers and no leaders, and `store forget` does not count on its replicas.
+        stats.is_busy |= stats.is_damaged;
         stats.cpu = self.cpu.lock().measure();
         if let Some((capacity, free)) = self.disk.space() {
             stats.capacity = capacity;

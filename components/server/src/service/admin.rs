@@ -22,9 +22,8 @@ use proto::tinykvext::{
     ComputeHashResponse, CountRangeDeletesRequest, CountRangeDeletesResponse, ListReplicasRequest,
     ListReplicasResponse, ListUnlockedRequest, ListUnlockedResponse, ProbeRequest, ProbeResponse,
     Progress, ProgressState, RaftStateRequest, RaftStateResponse, RegionLoad, RegionStateRequest,
-    RegionStateResponse, Role, ScanChangesRequest, ScanChangesResponse, ScrubRequest,
-    ScrubResponse, StoreLoadRequest, StoreLoadResponse, TransferLeaderRequest,
-    TransferLeaderResponse,
+    RegionStateResponse, Role, ScanChangesRequest, ScanChangesResponse, StoreLoadRequest,
+    StoreLoadResponse, TransferLeaderRequest, TransferLeaderResponse,
 };
 use raft::StateRole;
 use raft::progress::ProgressState as FollowerState;
@@ -271,16 +270,6 @@ impl TinyKvExt for Service {
         let Probed(has_passed) = probed.await;
         let response = ProbeResponse { is_almost_full: self.disk.is_almost_full() };
         has_passed.then(|| Response::new(response)).ok_or_else(overloaded)
-    }
-
-    async fn scrub(&self, _: Request<ScrubRequest>) -> RpcResult<ScrubResponse> {
-        let store = self.store()?;
-        let scrubber = Arc::clone(&store.scrubber);
-        let is_closing = store.is_closing.clone();
-        let outcome =
-            tokio::task::spawn_blocking(move || scrubber.run(|| !*is_closing.borrow())).await;
-        outcome.map_err(|_| overloaded())?.map_err(|error| data_loss(&error.into()))?;
-        Ok(Response::new(ScrubResponse {}))
     }
 
     async fn list_replicas(

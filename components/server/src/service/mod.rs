@@ -218,8 +218,8 @@ impl Service {
     }
 
     /// Logs corrupt records and disk errors, because the clients only try another store. A failed write stops the
-    /// node. A failed read does not: the node can serve the other data, and a store [repairs](crate::repair)
-    /// itself.
+    /// node. A failed read does not: the node can serve the other data, and a [damaged](crate::damage)
+    /// store gives its replicas away.
     fn log_error(&self, error: &storage::Error) {
         match error {
             storage::Error::Corrupt { .. } => {

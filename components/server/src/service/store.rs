@@ -23,7 +23,6 @@ use util::reply::Reply;
 use crate::cluster::ClusterView;
 use crate::disk::Disk;
 use crate::metrics::StreamMetrics;
-use crate::repair::Scrubber;
 use crate::respond::{snapshot_rejected, snapshot_timeout, wrong_cluster, wrong_store};
 use crate::transport::{CLUSTER_KEY, CutOff, MessageTrace};
 
@@ -60,7 +59,6 @@ pub struct StoreHandle {
     pub record: Arc<MessageTrace>,
     /// Whether the store is cut off from the others.
     pub(crate) cut_off: CutOff,
-    pub(crate) scrubber: Arc<Scrubber>,
 }
 
 impl StoreHandle {

@@ -66,8 +66,12 @@ async fn a_missing_feature_is_rejected_by_name_and_nothing_is_written() {
 async fn the_unknown_outcome_of_a_raw_write_is_a_region_error_only_in_tinykvpb() {
     let service = service();
     let response = service.respond(Request::RawPut(raw_put(None).into())).await;
-    let Response::RawPut(kvrpcpb::RawPutResponse { region_error: None, error, is_not_done: false }) =
-        &response
+    let Response::RawPut(kvrpcpb::RawPutResponse {
+        region_error: None,
+        error,
+        is_not_done: false,
+        ..
+    }) = &response
     else {
         panic!("{response:?}")
     };

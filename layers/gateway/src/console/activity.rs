@@ -53,14 +53,13 @@ pub(super) fn changes(old: &Cluster, new: &Cluster) -> Vec<String> {
 const NAMED_MAX: usize = 4;
 
 fn change_of_store(old: &[Store], store: &Store) -> Option<String> {
-    use StoreState::{CutOff, Leaving, Repairing, Slow, Stalled, Up};
+    use StoreState::{CutOff, Leaving, Slow, Stalled, Up};
     let Some(before) = old.iter().find(|old| old.id == store.id) else {
         return Some(format!("Store {} joined.", store.id));
     };
     let what = match (before.state.is_absent(), store.state.is_absent()) {
         (false, true) if store.state == CutOff => "was cut off",
         (false, true) if store.state == Stalled => "stopped making progress",
-        (false, true) if store.state == Repairing => "began to repair itself",
         (false, true) => "stopped responding",
         (true, false) if before.state == CutOff => "is connected again",
         (true, false) if before.state == Stalled => "makes progress again",

@@ -10,9 +10,9 @@ use proto::tinykvext::{MemberState, ProblemKind};
 use serde::Serialize;
 
 use crate::cluster::{Cluster, Region, Store, StoreState};
-use crate::servers::{has_damage, mixed_versions, reported};
+use crate::servers::{mixed_versions, reported};
 use crate::words::{any, count, list, plural, stores};
-use crate::{gateways, schedulers, scheduling, zones};
+use crate::{damage, gateways, schedulers, scheduling, zones};
 
 /// The warning of a full disk comes when less than `1 / DISK_PARTS` of it is free, before the store rejects data.
 const DISK_PARTS: u64 = 20;
@@ -62,7 +62,7 @@ const CHECKS: [(&str, Check); 29] = [
     ("stores-absent", absent_stores),
     ("stores-disconnected", disconnected_stores),
     ("schedulers-down", down_schedulers),
-    ("repair-blocked", |cluster, _| reported(cluster, ProblemKind::RepairBlocked)),
+    ("repair-blocked", damage::stranded),
     ("metadata-damaged", |cluster, _| reported(cluster, ProblemKind::MetadataDamaged)),
     ("metadata-stalled", |cluster, _| reported(cluster, ProblemKind::MetadataStalled)),
     ("gateways-down", gateways::down),
@@ -72,7 +72,7 @@ const CHECKS: [(&str, Check); 29] = [
     ("clock-offset", |cluster, _| reported(cluster, ProblemKind::ClockOffset)),
     ("certificate-expires", |cluster, _| reported(cluster, ProblemKind::CertificateExpires)),
     ("unknown", |cluster, _| reported(cluster, ProblemKind::Unknown)),
-    ("replicas-damaged", |cluster, _| reported(cluster, ProblemKind::ReplicasDamaged)),
+    ("replicas-damaged", damage::evacuating),
     ("stores-unverified", unverified_stores),
     ("elections", elections),
     ("disks-full", full_disks),
@@ -225,13 +225,14 @@ fn no_majority(cluster: &Cluster, absent: &[StoreId]) -> Option<Assessment> {
     };
     let cause =
         format!("{}, and a region needs a majority of its replicas.", absence(cluster, &needed));
-    if needed.len() > 1 && all_are(cluster, &needed, StoreState::Repairing) {
-        let advice = "Stores that cannot open their files wait for that majority for ever. Then keep their \
-                      directories, and follow docs/operate/recover.md.";
-        return Some(assessment(Level::Action, title, cause, advice));
+    let has_failed = |store: &&Store| needed.contains(&store.id) && !store.failure.is_empty();
+    let mut advice = restart(cluster, &needed);
+    if cluster.stores.iter().filter(has_failed).count() > 1 {
+        // The advice of each store assumes that the others still have a majority.
+        advice += " If several stores never start again, keep their directories, and follow docs/operate/recover.md.";
     }
     let text = format!("{cause} The data is back when these stores are.");
-    Some(assessment(Level::Action, title, text, restart(cluster, &needed)))
+    Some(assessment(Level::Action, title, text, advice))
 }
 
 /// A new scheduler learns of each region from its leader's heartbeat, so it does not know leaderless regions.
@@ -289,10 +290,7 @@ fn absent_stores(cluster: &Cluster, absent: &[StoreId]) -> Option<Assessment> {
     if others >= cluster.replicas {
         advice += " If this lasts, the scheduler moves the replicas to other stores.";
     }
-    let is_blocked = cluster.reported.iter().any(|(kind, _)| *kind == ProblemKind::RepairBlocked);
-    let ends_by_itself = all_are(cluster, absent, StoreState::Repairing) && !is_blocked;
-    let level = if ends_by_itself { Level::Repairing } else { Level::Action };
-    Some(assessment(level, absence(cluster, absent) + ".", text, advice))
+    Some(assessment(Level::Action, absence(cluster, absent) + ".", text, advice))
 }
 
 fn unverified_stores(cluster: &Cluster, _: &[StoreId]) -> Option<Assessment> {
@@ -428,8 +426,11 @@ fn is_available(cluster: &Cluster) -> bool {
 fn spare(cluster: &Cluster) -> usize {
     let unreliable = cluster.unreliable();
     let spare = cluster.regions.iter().map(|region| region.spare(&unreliable)).min();
-    let has_unfit_store = cluster.stores.iter().any(|store| store.state == StoreState::Slow);
-    let spare = spare.filter(|_| is_available(cluster) && !has_damage(cluster) && !has_unfit_store);
+    // Such a store votes, but the cluster may be unable to do without another one in its place.
+    let is_weak = |store: &Store| store.state == StoreState::Slow || store.is_damaged();
+    let has_weak_store = cluster.stores.iter().any(|store| is_weak(store) && store.replicas > 0);
+    let differs = cluster.reported.iter().any(|(kind, _)| *kind == ProblemKind::ReplicasDiffer);
+    let spare = spare.filter(|_| is_available(cluster) && !has_weak_store && !differs);
     usize::try_from(spare.unwrap_or_default()).unwrap_or_default()
 }
 
@@ -451,8 +452,6 @@ fn absence(cluster: &Cluster, absent: &[StoreId]) -> String {
         plural(absent.len(), "is cut off", "are cut off")
     } else if all_are(cluster, absent, StoreState::Stalled) {
         plural(absent.len(), "makes no progress", "make no progress")
-    } else if all_are(cluster, absent, StoreState::Repairing) {
-        plural(absent.len(), "has corrupt files", "have corrupt files")
     } else {
         plural(absent.len(), "does not respond", "do not respond")
     };
@@ -480,15 +479,6 @@ fn all_are(cluster: &Cluster, stores: &[StoreId], state: StoreState) -> bool {
 
 /// Returns advice on how to bring the unavailable stores back.
 fn restart(cluster: &Cluster, absent: &[StoreId]) -> String {
-    let mut absent = absent.to_vec();
-    absent.retain(|store| !all_are(cluster, &[*store], StoreState::Repairing));
-    let absent = absent.as_slice();
-    if absent.is_empty() {
-        return match reported(cluster, ProblemKind::RepairBlocked) {
-            Some(blocked) => format!("{} {}", blocked.title, blocked.advice),
-            None => "Let the repair run.".to_owned(),
-        };
-    }
     let failed = cluster.stores.iter().find(|it| absent.contains(&it.id) && !it.failure.is_empty());
     if let Some(Store { id, address, failure, .. }) = failed {
         return format!("Store {id} at {address} does not start: {failure}.");

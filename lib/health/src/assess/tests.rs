@@ -20,16 +20,26 @@ fn regions_without_a_majority_of_disks_with_space_are_reported() {
 }
 
 #[test]
-fn an_absent_store_does_not_hide_why_its_repair_is_blocked() {
-    let mut cluster = cluster(ALL, &[5], &[ALL]);
-    cluster.stores[2].state = StoreState::Repairing;
-    assert_eq!(assess(&cluster).advice, "Let the repair run.");
+fn the_advice_for_a_damaged_store_follows_its_replicas() {
+    let damaged = |regions: &[&[u64]], obstacle: &str, is_moving: bool| {
+        let mut cluster = cluster(&[1, 4, 5, 6], &[], regions);
+        cluster.stores[2].damage = "is damaged: kv/000012.sst is corrupt".to_owned();
+        cluster.stores[2].obstacle = obstacle.to_owned();
+        cluster.scheduling.repair = is_moving.then(Default::default);
+        cluster.update_leaders();
+        assess(&cluster)
+    };
+    let stranded = damaged(&[ALL], "no other store can take its replica", false);
+    assert_eq!((stranded.level, stranded.problems[0].kind), (Level::Action, "repair-blocked"));
+    assert!(stranded.advice.contains("no other store") && stranded.text.contains("fills up"));
 
-    let reason = "Store 5 cannot replace itself: store 4 is damaged too.";
-    cluster.reported.push((ProblemKind::RepairBlocked, reason.to_owned()));
-    let found = assess(&cluster);
-    assert_eq!(found.level, Level::Action);
-    assert!(found.advice.starts_with(reason), "{found:?}");
+    let moving = damaged(&[ALL], "", true);
+    assert_eq!((moving.level, moving.survives_store_loss), (Level::Repairing, false));
+    assert_eq!(damaged(&[ALL], "", false).level, Level::Action, "no move has begun");
+
+    let empty = damaged(&[&[1, 4, 6]], "", false);
+    assert_eq!((empty.level, empty.survives_store_loss), (Level::Action, true));
+    assert!(empty.advice.contains("`tinykv-ctl store remove 5`"), "{empty:?}");
 }
 
 /// Creates a cluster with these stores, of which some are down. Each region is given by its stores; the first one

@@ -22,7 +22,7 @@ use proto::metapb::{Peer, Region, StoreState};
 use proto::tikvpb::SplitRegionRequest;
 use proto::tinykvext::{
     ChangePeerRequest, Comparison, ComputeHashRequest, CountRangeDeletesRequest, RaftStateRequest,
-    RaftStateResponse, RegionStateRequest, RegionStateResponse, ScrubRequest, StoreLoadRequest,
+    RaftStateResponse, RegionStateRequest, RegionStateResponse, StoreLoadRequest,
     StoreLoadResponse, TransferLeaderRequest,
 };
 use proto::{RegionId, StoreId};
@@ -283,16 +283,6 @@ impl Admin {
             return self.hash_replicas(start, unresponsive).await;
         }
         Ok(hashed)
-    }
-
-    /// Makes a store read all its files, which may take hours. Fails if the store is damaged.
-    pub async fn scrub(&self, store: StoreId) -> Result<()> {
-        const TIMEOUT: Duration = Duration::from_hours(12);
-        let scrubbed = async {
-            let mut stub = self.network().stub(store).await?.ext.clone();
-            crate::exchange::unary(TIMEOUT, stub.scrub(ScrubRequest {})).await
-        };
-        scrubbed.await.map(drop).map_err(|failure| error("scrub the files", at(store), &failure))
     }
 
     /// Returns the state of a region on one store. Does not retry, because callers also use it to detect an

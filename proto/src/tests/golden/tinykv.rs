@@ -357,7 +357,7 @@ fn tikvpb_batches() {
     // The responses of a batch may come in any order.
     let found = kvrpcpb::GetResponse { not_found: true, ..Default::default() };
     let found = batched_response::Response::Get(found);
-    let failed = Failure { code: 14, message: "x".into() };
+    let failed = Failure { code: 14, message: "x".into(), is_corrupt: false };
     let failed = batched_response::Response::Failure(failed);
     is_written_as(
         BatchCommandsResponse {

@@ -90,14 +90,16 @@ fn startup_discards_snapshot_that_mismatches_manifest() {
 }
 
 #[test]
-fn unreadable_manifest_does_not_block_startup() {
+fn an_unreadable_snapshot_is_discarded_only_if_it_can_be_built_again() {
     let dir = tempfile::tempdir().unwrap();
     let directory = Directory::open(dir.path().to_owned()).unwrap();
     let name = FileName::new(SnapId { key: KEY, side: Side::Received }, Part::Meta);
     // The file can be opened, but reading its first page fails as for a bad sector.
     std::os::unix::fs::symlink("/proc/self/mem", directory.path(name)).unwrap();
     let error = directory.read_meta(name).unwrap_err();
-    assert!(matches!(error, Error::Corrupt { .. }), "{error}");
+    assert!(error.spoils(Side::Built) && !error.spoils(Side::Received), "{error}");
+    assert_eq!(error.fault(), Some(util::fatal::Fault::Unreadable));
+    assert!(!error.is_unusable(), "the replica would count as lost");
 }
 
 #[test]
