@@ -40,7 +40,9 @@ const REPORT_CHECKS: u32 = 12;
 #[derive(Debug, PartialEq, thiserror::Error)]
 pub(crate) enum NoSpace {
     /// The write fails until an administrator acts.
-    #[error("the disk of {0} is almost full, so new data is rejected; delete data, or free space on that disk")]
+    #[error(
+        "the disk of {0} is almost full, so new data is rejected; delete data, or free space on that disk"
+    )]
     AlmostFull(String),
     /// The next leader will accept the write.
     #[error("the disk of the leader is full")]
@@ -193,7 +195,8 @@ impl Disk {
             raftstore.is_almost_full.store(self.is_almost_full(), Ordering::Relaxed);
             // The scheduler moves the replicas of an almost full store, whose snapshots must not make the disk full.
             let regions = free.saturating_sub(limit / 2) / self.region_size_max.max(1);
-            raftstore.snapshots.set_disk_room(usize::try_from(regions).unwrap_or(usize::MAX));
+            let regions = usize::try_from(regions).unwrap_or(usize::MAX);
+            raftstore.snapshots.set_disk_room(free, regions);
         }
     }
 
@@ -203,7 +206,8 @@ impl Disk {
             let disk = Arc::clone(&self);
             let space = spawn_blocking(move || disk.space()).await;
             // A disk of unknown size has no limit.
-            let (capacity, free) = space.ok().flatten().unwrap_or_default();
+            let (capacity, free) =
+                space.ok().flatten().filter(|(capacity, _)| *capacity > 0).unwrap_or((0, u64::MAX));
             self.update(capacity, free, &log);
             sleep(CHECK_PERIOD).await;
         }

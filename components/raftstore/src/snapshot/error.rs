@@ -20,6 +20,13 @@ pub enum Error {
         limit: &'static str,
     },
 
+    /// The snapshot of a region would take too much of the free space on the disk.
+    #[error("the disk has room for a snapshot of only {room} bytes")]
+    TooLarge {
+        /// The size that a snapshot may have.
+        room: u64,
+    },
+
     /// The store does not have this snapshot, or has only another one with the same key. The sender must send
     /// it again.
     #[error("snapshot {id} not found")]
@@ -79,7 +86,11 @@ impl Error {
     pub fn is_unusable(&self) -> bool {
         match self {
             Error::Missing { .. } | Error::Corrupt { .. } | Error::Invalid(_) => true,
-            Error::Busy { .. } | Error::Unreadable { .. } | Error::Io { .. } | Error::Engine(_) => false,
+            Error::Busy { .. }
+            | Error::TooLarge { .. }
+            | Error::Unreadable { .. }
+            | Error::Io { .. }
+            | Error::Engine(_) => false,
         }
     }
 
@@ -96,7 +107,11 @@ impl Error {
             Error::Io { source, .. } => Fault::of_write(source),
             Error::Unreadable { .. } => Some(Fault::Unreadable),
             Error::Engine(error) => error.fault(),
-            Error::Busy { .. } | Error::Missing { .. } | Error::Corrupt { .. } | Error::Invalid(_) => None,
+            Error::Busy { .. }
+            | Error::TooLarge { .. }
+            | Error::Missing { .. }
+            | Error::Corrupt { .. }
+            | Error::Invalid(_) => None,
         }
     }
 

@@ -90,9 +90,9 @@ impl SnapManager {
         self.registry().is_closed = true;
     }
 
-    /// Sets the number of full regions for which the disk has free space. It limits the builds that begin from now on.
-    pub fn set_disk_room(&self, regions: usize) {
-        self.registry().disk_room = regions;
+    /// Sets the free space of the disk, and the number of full regions that may be built into it at a time.
+    pub fn set_disk_room(&self, free: u64, regions: usize) {
+        self.registry().set_disk_room(free, regions);
     }
 
     /// Returns the directory.

@@ -18,6 +18,7 @@
 //!   that are full of snapshots for each other would wait forever.
 //! - **Room on the disk:** the disk may have less free space than the limit. A build begins only if all running builds could still
 //!   write a full region, or if the store has no other snapshot of its own, so that regions can always leave a full disk.
+//!   No snapshot may take more than half of the free space, because the store stops if its disk fills up.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -106,13 +107,31 @@ pub(super) struct Registry {
     /// The store stops, so no snapshot gets more space.
     pub(super) is_closed: bool,
     /// The number of full regions for which the disk has free space.
-    pub(super) disk_room: usize,
+    disk_room: usize,
+    /// The size that a built snapshot may have.
+    build_bytes_max: u64,
 }
 
 impl Registry {
     pub(super) fn new(limits: Limits) -> Self {
         let entries = BTreeMap::new();
-        Registry { limits, entries, completed: 0, is_closed: false, disk_room: usize::MAX }
+        Registry {
+            limits,
+            entries,
+            completed: 0,
+            is_closed: false,
+            disk_room: usize::MAX,
+            build_bytes_max: u64::MAX,
+        }
+    }
+
+    /// Records the free space of the disk, and the number of full regions that may be built into it at a time.
+    pub(super) fn set_disk_room(&mut self, free: u64, regions: usize) {
+        // The built snapshots return their space before long, so they do not make the next one smaller.
+        let built = self.entries.iter().filter(|(id, _)| id.side == Side::Built);
+        let built_bytes: u64 = built.map(|(_, entry)| entry.bytes).sum();
+        self.build_bytes_max = free.saturating_add(built_bytes) / 2;
+        self.disk_room = regions;
     }
 
     /// Returns the size of all snapshots, with the space that is reserved for incoming ones.
@@ -189,6 +208,9 @@ impl Registry {
     /// Changes the space that is reserved for a snapshot.
     pub(super) fn resize(&mut self, id: SnapId, bytes: u64) -> Result<()> {
         assert!(matches!(self.entry(id).state, State::Writing), "only its writer resizes {id}");
+        if id.side == Side::Built && bytes > self.build_bytes_max {
+            return Err(Error::TooLarge { room: self.build_bytes_max });
+        }
         let before = self.entry(id).bytes;
         self.check_room(before, bytes)?;
         self.entry(id).bytes = bytes;

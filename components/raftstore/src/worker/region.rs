@@ -24,6 +24,9 @@ use crate::storage::finish_install;
 use crate::task::RegionTask;
 use crate::{hash, keys};
 
+/// No region is split for a disk that has less room than this, because the store would end up with countless regions.
+const SNAPSHOT_ROOM_MIN: u64 = 4 << 20;
+
 /// The workers for the tasks that read a whole region. Such a task reads one snapshot of the engine, so its order among the
 /// other tasks does not matter.
 #[derive(Clone)]
@@ -128,7 +131,9 @@ impl RegionWorker {
                 let known = self.log_gc_ends.entry(region).or_default();
                 *known = end.max(*known);
             }
-            RegionTask::CheckSize { region, written } => self.check_size(&region, written),
+            RegionTask::CheckSize { region, written } => {
+                self.check_size(&region, written, self.limits);
+            }
             RegionTask::Hash { index, data } => {
                 let region = data.region.region_id();
                 // A hash is computed to find corrupt data, so an error does not stop the store.
@@ -156,7 +161,11 @@ impl RegionWorker {
         let Some(term) = self.term_of(id, &applied)? else { return Ok(None) };
         let key = SnapKey { region: id, term, index: applied.applied_index };
         debug!(self.log, "building a snapshot"; "region" => id.get(), "index" => key.index);
-        let mut data = snapshot::build(&*kv, &*self.engines.kv, &region, key, &self.snapshots)?;
+        let built = snapshot::build(&*kv, &*self.engines.kv, &region, key, &self.snapshots);
+        if let Err(snapshot::Error::TooLarge { room }) = built {
+            self.split_to_fit(&region, room);
+        }
+        let mut data = built?;
         data.safe_point = state::safe_point(&*self.engines.kv)?.get();
         data.range_deletes = applied.range_deletes;
         data.range_deleted_at = applied.range_deleted_at;
@@ -164,6 +173,17 @@ impl RegionWorker {
         let offer = self.snapshots.offer(key)?;
         let members = region.conf_state();
         Ok(Some((Snapshot::new(term, key.index, members, data.encode_to_vec()), offer)))
+    }
+
+    /// Makes the leader split off a part of a region whose snapshot fits into `room` bytes. A split needs no space, so a
+    /// region of any size can leave a full disk, one part after the other.
+    fn split_to_fit(&self, region: &Region, room: u64) {
+        if room < SNAPSHOT_ROOM_MIN {
+            return;
+        }
+        // The files of a snapshot are somewhat larger than its keys and values, unless these compress well.
+        let limits = Limits { max: room / 4 * 3, split: room / 3 * 2 };
+        self.check_size(region, limits.max, limits);
     }
 
     /// Returns the term of the last applied entry. Returns `None` if the log was compacted beyond this entry
@@ -259,16 +279,11 @@ impl RegionWorker {
 
     /// Determines the size of a region. An error does not stop the store: it would stop again at each check after a
     /// restart, and all its other regions with it.
-    fn check_size(&mut self, region: &Region, written: u64) {
+    fn check_size(&self, region: &Region, written: u64, limits: Limits) {
         let id = region.region_id();
         let epoch = region.epoch();
-        let checked = split_check::check(
-            &*self.engines.kv,
-            region,
-            written,
-            self.limits,
-            &self.scan_progress,
-        );
+        let checked =
+            split_check::check(&*self.engines.kv, region, written, limits, &self.scan_progress);
         self.report(match checked {
             Ok(found) => {
                 let size = found.size;

@@ -70,13 +70,13 @@ fn builds_wait_for_disk_space_but_one_always_runs() {
     let pair = Pair::new();
     let manager = limited(&pair, Limits { builds: 4, ..ROOMY });
     let begin = |index| manager.write(SnapId { key: at(index), side: Side::Built }, 0);
-    manager.set_disk_room(2);
+    manager.set_disk_room(u64::MAX, 2);
     let running = [begin(1).unwrap(), begin(2).unwrap()];
     let rejected = begin(3).unwrap_err();
     assert!(rejected.to_string().contains("the disk has no space"), "{rejected}");
     drop(running);
 
-    manager.set_disk_room(0);
+    manager.set_disk_room(u64::MAX, 0);
     transfer(&pair.sender, &manager, KEY, &pair.data).unwrap();
     build_all(&pair.engine, &manager);
     let offer = manager.offer(KEY).unwrap();
@@ -84,6 +84,19 @@ fn builds_wait_for_disk_space_but_one_always_runs() {
     drop(offer);
     begin(1).unwrap();
     assert_eq!(manager.list(), [(SnapId { key: KEY, side: Side::Received }, Stage::Received)]);
+}
+
+#[test]
+fn a_build_takes_at_most_half_of_the_free_space() {
+    let pair = Pair::new();
+    let manager = limited(&pair, ROOMY);
+    let writing = manager.write(SnapId { key: KEY, side: Side::Built }, 0).unwrap();
+    manager.set_disk_room(1000, 0);
+    writing.resize(400).unwrap();
+    // The disk has less space now, but only because of this snapshot.
+    manager.set_disk_room(600, 0);
+    writing.resize(500).unwrap();
+    assert!(matches!(writing.resize(501), Err(Error::TooLarge { room: 500 })));
 }
 
 #[test]
