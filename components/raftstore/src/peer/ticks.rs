@@ -28,6 +28,9 @@ pub(crate) enum PeerTick {
 /// An upper bound of the unflushed bytes of an engine.
 const UNFLUSHED_BYTES_MAX: u64 = 1 << 30;
 
+/// A peer without a vote asks the scheduler whether it is still a member after this many election timeouts without a leader.
+const LEARNER_ELECTIONS: u64 = 5;
+
 /// The counters of the periodic tasks.
 #[derive(Debug)]
 pub(crate) struct PeerTicks {
@@ -218,7 +221,14 @@ impl Peer {
             return;
         }
         self.periodic.leaderless_ticks += 1;
-        if self.periodic.leaderless_ticks >= context.ticks.leader_missing {
+        // A removed voter learns of its removal when it campaigns. A learner never campaigns, and a peer without data does
+        // not even know whom to ask. Meanwhile it keeps its range from other regions, and its store from being removed.
+        let is_voter = self.region().voters().any(|voter| *voter == self.own);
+        let mut patience = context.ticks.leader_missing;
+        if !is_voter {
+            patience = patience.min(LEARNER_ELECTIONS * u64::from(context.config.election_ticks));
+        }
+        if self.periodic.leaderless_ticks >= patience {
             self.periodic.leaderless_ticks = 0;
             warn!(self.log, "no leader for long, asking the scheduler");
             let start = self.known_region().start_key.clone();

@@ -1,7 +1,7 @@
 //! Adding many replicas to a new store. However long they wait for space, all of them get there.
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use proto::eraftpb::ConfChangeType::{AddNode, RemoveNode};
 use proto::metapb::{Peer, Region};
@@ -115,9 +115,10 @@ fn a_snapshot_is_not_sent_again_while_its_receiver_reads_the_files() {
     assert_eq!(sent_to(&cluster, 3).len(), 0);
 }
 
-/// A store accepts a snapshot, and one of its files becomes unreadable before the install.
+/// A store accepts a snapshot, and its files become unreadable before the install. The replica has no other data, and the
+/// fault may pass, so the snapshot must stay.
 #[test]
-fn unreadable_snapshot_file_fails_only_its_peer() {
+fn an_accepted_snapshot_is_installed_when_it_can_be_read_again() {
     let mut cluster = Cluster::new(3, &[1, 2], short_logs());
     cluster.lead(FIRST, 1);
     cluster.put("a", "1");
@@ -128,28 +129,36 @@ fn unreadable_snapshot_file_fails_only_its_peer() {
     cluster.at(3).is_apply_paused = false;
     cluster.settle();
     assert!(matches!(stage_of_first(&cluster), Stage::Installing));
-    make_unreadable(cluster.process(3).unwrap().snapshots.dir());
+    let files = make_unreadable(cluster.process(3).unwrap().snapshots.dir());
     cluster.at(3).is_region_paused = false;
     cluster.settle();
-    for _ in 0..2 {
-        assert_eq!(cluster.machines[&3].stopped, None);
-        assert!(matches!(stage_of_first(&cluster), Stage::Broken));
-        cluster.restart(3, 1);
-        cluster.settle();
+    let reason = cluster.machines[&3].stopped.clone().unwrap();
+    assert!(reason.contains("cannot read the snapshot file"), "{reason}");
+
+    for (path, content) in files {
+        std::fs::remove_file(&path).unwrap();
+        std::fs::write(path, content).unwrap();
     }
+    cluster.restart(3, 1);
+    cluster.converge(FIRST);
+    assert!(stage_of_first(&cluster).is_active());
 }
 
 fn stage_of_first(cluster: &Cluster) -> &Stage {
     &cluster.process(3).unwrap().raft.peers[FIRST].stage
 }
 
-/// Replaces a file by one that can be opened, but whose first page cannot be read, as on a bad sector.
-fn make_unreadable(dir: &Path) {
+/// Replaces the SST files by ones that can be opened, but whose first page cannot be read, as on a bad sector. Returns
+/// their contents.
+fn make_unreadable(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
+    let mut files = Vec::new();
     for entry in std::fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         if path.extension().is_some_and(|ending| ending == "sst") {
+            files.push((path.clone(), std::fs::read(&path).unwrap()));
             std::fs::remove_file(&path).unwrap();
             std::os::unix::fs::symlink("/proc/self/mem", &path).unwrap();
         }
     }
+    files
 }
