@@ -98,7 +98,7 @@ impl Simulation {
     }
 
     /// Stands for the probes of a real server.
-    fn set_fitness(&self, store: u64, fitness: Fitness) {
+    pub(super) fn set_fitness(&self, store: u64, fitness: Fitness) {
         if let Some(router) = self.cluster.router(store) {
             router.set_fitness(fitness);
         }

@@ -19,6 +19,7 @@
 //! The simulation does not include RocksDB, gRPC, transactions, and disks that lose synced data.
 
 pub(crate) mod check;
+mod damage;
 mod degraded;
 mod hard;
 mod hibernation;

@@ -11,11 +11,11 @@
 //! simulation scales the time of the scheduler, so that this period takes ten seconds.
 //!
 //! Instead of random operators, there are events to which the scheduler must react: a store fails
-//! permanently, a store is taken offline, or the scheduler restarts. At least three stores always
-//! remain, and no event destroys a majority. After all faults are repaired, every region must get
-//! its replicas on stores that remain in the cluster, and the stores must have similar numbers of
-//! leaders. At any time, no removal of a peer may cost a region its majority, and no store with a
-//! replica may become a tombstone.
+//! permanently, a store is taken offline, a store is damaged, or the scheduler restarts. At least three
+//! stores always remain, and no event destroys a majority. After all faults are repaired, every region
+//! must get its replicas on the sound stores that remain in the cluster, as far as there are enough, and
+//! these stores must have similar numbers of leaders. At any time, no removal of a peer may cost a region
+//! its majority, and no store with a replica may become a tombstone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -24,6 +24,7 @@ use std::time::Duration;
 
 use proto::eraftpb::ConfChangeType;
 use proto::metapb::{self, Peer, Region};
+use proto::raft_serverpb::Fitness;
 use proto::schedulerpb::{RegionHeartbeatRequest, RegionHeartbeatResponse, RegionRates};
 use proto::tinykvext::StoreChange;
 use proto::{RegionId, StoreId};
@@ -41,6 +42,7 @@ use util::units::Period;
 
 use super::check::majority::Majority;
 use super::check::{STORES, Verdict, emptied, votes};
+use super::damage::Damage;
 use super::nemesis::Fault;
 use super::params::Params;
 use super::simulation::Simulation;
@@ -65,22 +67,25 @@ const IDS: (u64, u64) = (1_000_000, 2_000_000);
 /// The counts of the scheduler. A run in which an event hardly occurs proves too little, and fails.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SchedulerCounts {
-    /// The number of commands that add a peer, transfer a leader, remove a peer, and start a merge.
-    pub commands: [u64; 4],
-    /// The number of stores that failed permanently, of stores that were asked to leave, and of
-    /// restarts of the scheduler.
-    pub disruptions: [u64; 3],
+    /// The number of commands that add a peer, transfer a leader, remove a peer, start a merge, and replace a peer of a
+    /// damaged store.
+    pub commands: [u64; 5],
+    /// The number of stores that failed permanently, of stores that were asked to leave, of
+    /// restarts of the scheduler, and of damaged stores.
+    pub disruptions: [u64; 4],
 }
 
 impl SchedulerCounts {
-    const NAMES: [&str; 7] = [
+    const NAMES: [&str; 9] = [
         "peers added",
         "leaders transferred",
         "peers removed",
         "merges requested",
+        "damaged peers replaced",
         "stores lost",
         "stores asked to leave",
         "scheduler restarts",
+        "stores damaged",
     ];
 
     fn all(&self) -> impl Iterator<Item = (u64, &'static str)> {
@@ -123,6 +128,7 @@ pub(crate) struct RealScheduler {
     pub(super) lost: BTreeSet<u64>,
     /// The stores that were taken offline.
     leaving: BTreeSet<u64>,
+    damage: Damage,
     pub(super) counts: SchedulerCounts,
 }
 
@@ -147,6 +153,7 @@ impl RealScheduler {
             majority: Majority::default(),
             lost: BTreeSet::new(),
             leaving: BTreeSet::new(),
+            damage: Damage::new(rng.fork("damage")),
             counts: SchedulerCounts::default(),
         };
         real_scheduler.initialize(params.stores, Instant::default());
@@ -180,7 +187,8 @@ impl RealScheduler {
 
     fn receive(&mut self, report: Report, now: Instant) -> Option<Command> {
         match report {
-            Report::Store(stats) => {
+            Report::Store(mut stats) => {
+                self.damage.describe(&mut stats);
                 // A tombstone continues to send heartbeats until its machine is switched off.
                 drop(self.core.store_heartbeat(*stats, now));
                 None
@@ -215,6 +223,11 @@ impl RealScheduler {
     fn staying(&self, stores: u64) -> BTreeSet<u64> {
         (1..=stores).filter(|id| !self.lost.contains(id) && !self.leaving.contains(id)).collect()
     }
+
+    /// Returns the stores that remain in the cluster, and are not damaged.
+    fn sound(&self, stores: u64) -> BTreeSet<u64> {
+        &self.staying(stores) - &self.damage.stores
+    }
 }
 
 /// Returns the settings. The more `merges` a seed wants, the shorter is the pause after a split.
@@ -244,13 +257,13 @@ fn admin(command: &RegionHeartbeatResponse) -> Option<(Header, Admin)> {
     Some((Header { region, peer: command.target_peer, epoch, term: 0 }, admin))
 }
 
-/// Returns a message if a region does not have the right number of replicas on the remaining
-/// stores.
-fn misplaced(region: &Region, staying: &BTreeSet<u64>) -> Option<String> {
-    let is_whole = region.peers.len() == REPLICAS.min(staying.len())
-        && region.peers.iter().all(|peer| staying.contains(&peer.store_id));
+/// Returns a message if a region does not have the right number of replicas on the sound stores. If these are too few,
+/// each of them has a replica, and the damaged stores keep the others.
+fn misplaced(region: &Region, sound: &BTreeSet<u64>) -> Option<String> {
+    let on_sound = region.voters().filter(|peer| sound.contains(&peer.store_id)).count();
+    let is_whole = on_sound == REPLICAS.min(sound.len()) && region.peers.len() <= REPLICAS;
     (!is_whole).then(|| {
-        format!("{region:?} does not have the right number of replicas on the stores {staying:?}")
+        format!("{region:?} does not have the right number of replicas on the stores {sound:?}")
     })
 }
 
@@ -277,6 +290,7 @@ impl Simulation {
             }
         }
         let now = real_scheduler.clock(self.cluster.now());
+        real_scheduler.damage.tick(&mut real_scheduler.core, &self.cluster, self.is_healed, now);
         let commands = real_scheduler.core.tick(now);
         for id in real_scheduler.core.cluster.empty_offline_stores(now) {
             emptied::check(id.get(), self.newest()?.values())?;
@@ -298,6 +312,9 @@ impl Simulation {
         let region = real_scheduler.core.cluster.regions.get(header.region);
         if let Some(region) = region.filter(|region| region.epoch() == header.epoch) {
             votes::check(&region.meta, &admin, REPLICAS)?;
+        }
+        if real_scheduler.damage.check(&real_scheduler.core, header.region, &admin)? {
+            real_scheduler.counts.commands[4] += 1;
         }
         let kind = match &admin {
             Admin::ChangePeer { change: ConfChangeType::AddLearnerNode, .. }
@@ -372,7 +389,11 @@ impl Simulation {
         let stores = self.params.stores;
         let store = 1 + real_scheduler.rng.below(stores);
         let staying = real_scheduler.staying(stores);
-        let may_go = staying.len() > REPLICAS && staying.contains(&store);
+        let mut sound = real_scheduler.sound(stores);
+        let is_sound = sound.remove(&store);
+        let may_go = sound.len() >= REPLICAS && staying.contains(&store);
+        // A damaged store takes no replicas, so a store that has gone needs three sound ones in its place.
+        let may_lack_room = staying.len() as u64 == stores && !sound.is_empty();
         match idx {
             0 if may_go && self.survives(&real_scheduler, store)? => {
                 self.cluster.trace.fault(store, || format!("store {store} fails permanently"));
@@ -395,6 +416,15 @@ impl Simulation {
                 }
             }
             2 => self.forget(&mut real_scheduler, now),
+            4 | 5 if is_sound && (may_go || may_lack_room) => {
+                self.cluster.trace.fault(store, || format!("store {store} is damaged"));
+                real_scheduler.damage.stores.insert(store);
+                real_scheduler.counts.disruptions[3] += 1;
+            }
+            6..=9 if real_scheduler.damage.stores.remove(&store) => {
+                self.cluster.trace.fault(store, || format!("store {store} reads its files again"));
+                self.set_fitness(store, Fitness::Fit);
+            }
             _ => {}
         }
         self.real_scheduler = Some(real_scheduler);
@@ -454,10 +484,10 @@ impl Simulation {
     /// Returns the work that the scheduler still has to do after all faults are repaired.
     pub(super) fn unfinished_scheduling(&self) -> Verdict<Option<String>> {
         let Some(real_scheduler) = &self.real_scheduler else { return Ok(None) };
-        let staying = real_scheduler.staying(self.params.stores);
+        let sound = real_scheduler.sound(self.params.stores);
         let mut led = BTreeMap::new();
         for region in self.newest()?.values() {
-            if let Some(missing) = misplaced(region, &staying) {
+            if let Some(missing) = misplaced(region, &sound) {
                 return Ok(Some(missing));
             }
             let delegates = region
@@ -472,8 +502,8 @@ impl Simulation {
             *led.entry(leader.store_id).or_insert(0) += 1;
         }
         let of = |store: &u64| led.get(store).copied().unwrap_or(0);
-        let most: u64 = staying.iter().map(of).max().unwrap_or(0);
-        let fewest = staying.iter().map(of).min().unwrap_or(0);
+        let most: u64 = sound.iter().map(of).max().unwrap_or(0);
+        let fewest = sound.iter().map(of).min().unwrap_or(0);
         let is_balanced = most - fewest <= LEADERS_APART;
         Ok((!is_balanced).then(|| format!("numbers of leaders on the stores: {led:?}")))
     }

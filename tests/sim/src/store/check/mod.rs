@@ -16,6 +16,7 @@
 //! | appended values remain, once, in the same order for all readers | `lists` | at each read, and at the end |
 //! | no removal of a peer costs a region its majority | `majority` | at each removal by the real scheduler |
 //! | no move changes the number of votes | `votes` | at each command of the real scheduler |
+//! | a damaged store gets no peer, and loses none before a comparison | `store::damage` | at each command of the real scheduler |
 //! | a tombstone store has no voter | `emptied` | when the real scheduler declares a tombstone |
 //! | the cluster works again after all faults are repaired | `liveness` | at the end |
 
