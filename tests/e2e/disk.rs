@@ -4,7 +4,8 @@
 
 use rpc::Cluster as _;
 use test_support::cluster::{Cluster, Settings, SmallDisk};
-use test_support::wait::eventually;
+use test_support::wait::{eventually, until};
+use tinykv_client::error::Cause;
 
 use crate::fixture::{Fixture, key, quick};
 
@@ -143,4 +144,45 @@ async fn a_majority_keeps_writing_and_the_full_store_catches_up_later() {
     eventually("health", async || survives().await.then_some(())).await;
     fixture.cluster.kill_store(others[0]);
     eventually("writes", async || raw.put("k", "v").await.ok()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_region_that_is_larger_than_the_free_space_leaves_three_full_disks() {
+    let home = tempfile::tempdir().unwrap();
+    let mount = |name: &str| SmallDisk::mount(home.path().join(name), "256m");
+    let disks = ["a", "b", "c"].map(|name| mount(name).expect("only root can mount a file system"));
+    let mut fixture = Fixture::with(Cluster::start(0, &small_buffers())).await;
+    for disk in &disks {
+        fixture.cluster.add_store_in(disk.path().join("data"));
+    }
+    fixture.wait_for_replicas().await;
+    let raw = fixture.client.raw();
+    let value = incompressible(1 << 20);
+    for number in 0..40 {
+        raw.put(key(number), value.clone()).await.unwrap();
+    }
+    // The logs must not free their space later, or the whole region would fit after all.
+    until("short logs", async || disks.iter().all(|disk| disk.free() > 180 << 20)).await;
+    for disk in &disks {
+        disk.fill_up_to(24 << 20);
+    }
+    let error = eventually("a rejection", async || raw.put("k", "v").await.err()).await;
+    assert!(matches!(error.cause(), Cause::DiskFull(_)), "{error}");
+
+    // As docs/operate/alarms.md says.
+    let added = [(); 2].map(|()| fixture.cluster.add_store());
+    let added = [fixture.store_id(added[0]).await, fixture.store_id(added[1]).await];
+    until("a majority with space in each region", async || {
+        let regions = fixture.regions().await;
+        regions
+            .iter()
+            .all(|it| it.region.voters().filter(|peer| added.contains(&peer.store_id)).count() == 2)
+    })
+    .await;
+    assert!(fixture.regions().await.len() > 1, "the region would not have fitted in one piece");
+    eventually("new data", async || raw.put("k", "v").await.ok()).await;
+    for number in 0..40 {
+        assert!(raw.get(key(number)).await.unwrap().unwrap() == value, "row {number} has changed");
+    }
+    assert!((0..3).all(|index| fixture.cluster.store(index).exit_status().is_none()));
 }

@@ -13,7 +13,7 @@
 //! | `recover` | two of three stores are lost permanently |
 //! | `monitoring` | servers are killed while Prometheus watches |
 //! | `clocks` | wall clocks jump by days |
-//! | `corruption` | bits flip in the files of one store, and of two |
+//! | `corruption` | bits flip in the files of stores, and their reads fail |
 //! | `encryption` | all certificates are replaced; encryption is switched on in a running cluster |
 //! | `proxy` | all servers are restarted with new certificates, and a store is added, under the load of a client without certificates |
 //!

@@ -211,6 +211,7 @@ def remove_store(own, old):
 def replace_a_disk(own, server):
     step = read(CHANGE, "Replace the disk of a store", server)
     store = store_at(own, server)
+    own.until(replace(step.code("tinykv-ctl store drain"), {"ID": store}))
     server.run(step.code("sudo systemctl stop"))
     own.until(replace(step.code("tinykv-ctl store forget"), {"ID": store}), step.code("removed"))
     server.run(step.code("sudo rm"))

@@ -44,7 +44,7 @@ impl Run {
         self.testbed.cluster.kill_store(index);
     }
 
-    async fn store_at(&self, address: &str) -> Result<StoreStatus, String> {
+    pub(crate) async fn store_at(&self, address: &str) -> Result<StoreStatus, String> {
         let stores = self.testbed.client.scheduler().store_statuses().await;
         let mut stores = stores.map_err(|error| error.to_string())?.into_iter();
         let found = stores.rfind(|it| it.store.as_ref().is_some_and(|it| it.address == address));

@@ -64,6 +64,8 @@ pub(crate) enum Fault {
     SilentDeath,
     /// A bit flips in an SST or blob file of a store.
     FlippedBit,
+    /// The reads of the SST files of a store fail for a while.
+    FailedReads,
     /// A bit of the replica count flips in the leading scheduler's etcd.
     FlippedMetadataBit,
     /// The clock of the leading scheduler and of a store is off by 30 days.
@@ -75,7 +77,7 @@ pub(crate) enum Fault {
 }
 
 impl Fault {
-    pub(crate) const ALL: [Fault; 32] = [
+    pub(crate) const ALL: [Fault; 33] = [
         Fault::Challenge,
         Fault::Kill,
         Fault::Outage,
@@ -104,6 +106,7 @@ impl Fault {
         Fault::SlowEtcd,
         Fault::SilentDeath,
         Fault::FlippedBit,
+        Fault::FailedReads,
         Fault::FlippedMetadataBit,
         Fault::WrongClock,
         Fault::Resize,
@@ -172,6 +175,7 @@ impl Run {
             Fault::SlowEtcd => self.slow_down_etcd().await,
             Fault::SilentDeath => self.vanish(victim).await,
             Fault::FlippedBit => self.flip_data_bit(victim).await,
+            Fault::FailedReads => self.fail_reads(victim).await,
             Fault::FlippedMetadataBit => self.flip_metadata_bit().await,
             Fault::WrongClock => self.shift_clock(victim).await,
             Fault::Resize => self.grow_and_shrink(victim).await,

@@ -1,7 +1,7 @@
 //! The tasks that run during all faults: the workloads, and an administrator who moves replicas.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -48,9 +48,6 @@ impl Task {
         self.successes.fetch_add(1, SeqCst);
     }
 }
-
-/// Whether a store has corrupt files. Only its replicas may go before their replacements exist.
-pub(crate) static IS_REPAIRING: AtomicBool = AtomicBool::new(false);
 
 /// All tasks.
 pub(crate) struct Load {
@@ -160,15 +157,10 @@ async fn move_replicas(mut task: Task) {
     let client = task.client.clone();
     let scheduler = client.scheduler();
     while task.pace(100).await {
-        let was_repairing = IS_REPAIRING.load(SeqCst);
         let Ok(regions) = scheduler.scan_regions(b"", b"", 0).await else { continue };
         let Ok(stores) = scheduler.stores(false).await else { continue };
         for region in regions.iter().map(|found| &found.region) {
-            let lacking = usize::from(was_repairing || IS_REPAIRING.load(SeqCst));
-            assert!(
-                region.voters().count() >= REPLICAS - lacking,
-                "safety: too few voters: {region:?}"
-            );
+            assert!(region.voters().count() >= REPLICAS, "safety: too few voters: {region:?}");
         }
         let Some(found) = task.rng.pick(&regions) else { continue };
         let from = task.rng.pick(&found.region.peers).unwrap().store_id;

@@ -1,26 +1,28 @@
-//! Faults of a machine that keeps running: an empty disk, dropped packets, a flipped bit, a wrong clock.
+//! Faults of a machine that keeps running: an empty disk, dropped packets, a flipped bit, failing reads, a wrong clock.
 
 use std::fs;
 use std::path::PathBuf;
-use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use engine::Damage;
 use prost::Message as _;
+use proto::tinykvext::StoreChange;
 use rpc::Cluster as _;
 use rustix::process::Signal;
-use test_support::cluster::{Interference, flip_bits, flip_random_bit, set_clock};
+use test_support::cluster::{
+    DiskFault, Interference, flip_bits, flip_random_bit, mark_bad, set_clock,
+};
 use util::clock::{Clock, SystemClock};
 
 use crate::Run;
-use crate::load::{IS_REPAIRING, REPLICAS};
 use crate::schedulers::send;
+use crate::testbed::ZONES;
 
 /// Timestamps must flow again this long after the leading scheduler has failed.
 const FAILOVER_MAX: Duration = Duration::from_secs(10);
 
-/// A store verifies all its regions twice, while they keep splitting, merging and moving.
-const REPLACEMENT_MAX: Duration = Duration::from_mins(3);
+/// The regions of a damaged store are compared and moved while they keep splitting and merging.
+const EVACUATION_MAX: Duration = Duration::from_mins(3);
 
 const DAY: Duration = Duration::from_hours(24);
 
@@ -109,11 +111,10 @@ impl Run {
         self.testbed.restart(victim);
         self.expect_health().await;
         self.testbed.is_faulty[victim] = true;
-        IS_REPAIRING.store(true, SeqCst);
         let kv = self.testbed.cluster.data_of(victim).join("kv");
         let mut flipped: Option<PathBuf> = None;
         self.until("the store finds the flipped bit", async |run| {
-            if run.testbed.cluster.store(victim).log().contains("restarting for the repair") {
+            if run.testbed.cluster.store(victim).log().contains("the store is damaged") {
                 return Ok(());
             }
             // A compaction may remove the file without reading the bit.
@@ -125,22 +126,65 @@ impl Run {
         })
         .await;
         self.expect_writes().await;
-        assert!(flipped.is_some(), "safety: a store without a flipped bit replaces itself");
-        self.within(REPLACEMENT_MAX, "the store has replaced itself", async |run| {
-            let log = run.testbed.cluster.store(victim).log();
-            let after = log.rsplit_once("the repair is complete").map(|(_, after)| after);
-            let last_line = || log.lines().last().unwrap_or_default().to_owned();
-            after.and_then(|log| log.find("serving")).ok_or_else(last_line)
+        assert!(flipped.is_some(), "safety: a store without a flipped bit reports damage");
+
+        let address = self.testbed.cluster.store_address(victim).to_owned();
+        let is_alone_in_zone = ZONES.iter().filter(|zone| **zone == ZONES[victim]).count() == 1;
+        let has_room = !(self.testbed.has_zones && is_alone_in_zone);
+        let id = self
+            .within(EVACUATION_MAX, "the replicas have moved, or have nowhere to go", async |run| {
+                let status = run.store_at(&address).await?;
+                let is_settled =
+                    if has_room { status.regions == 0 } else { !status.obstacle.is_empty() };
+                let id = status.store.as_ref().map(|store| store.id);
+                id.filter(|_| is_settled).ok_or_else(|| format!("{status:?}"))
+            })
+            .await;
+        self.expect_writes().await;
+        self.replace_disk(victim, id).await;
+    }
+
+    /// Replaces the disk of a store in place, as `docs/operate/corruption.md` says.
+    async fn replace_disk(&mut self, victim: usize, id: u64) {
+        self.testbed.kill(victim);
+        self.until("the store is forgotten", async |run| {
+            let scheduler = run.testbed.client.scheduler();
+            scheduler
+                .change_store(id.into(), StoreChange::Forget)
+                .await
+                .map_err(|error| error.to_string())
         })
         .await;
-        self.testbed.is_faulty[victim] = false;
+        // The directory itself may be a mount point.
+        for entry in fs::read_dir(self.testbed.cluster.data_of(victim)).unwrap() {
+            let path = entry.unwrap().path();
+            if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }.unwrap();
+        }
+        self.testbed.restart(victim);
         self.expect_health().await;
-        self.until("the scheduler knows the new replicas", async |run| {
-            let short = run.regions().await.into_iter().find(|it| it.voters().count() < REPLICAS);
-            short.map_or(Ok(()), |region| Err(format!("{region:?}")))
+    }
+
+    /// The reads of a store's files fail for a while. Afterwards it is healthy without an administrator.
+    pub(crate) async fn fail_reads(&mut self, victim: usize) {
+        // A start flushes the memtables, so that there are files.
+        self.testbed.kill(victim);
+        self.testbed.restart(victim);
+        self.testbed.is_faulty[victim] = true;
+        let data = self.testbed.cluster.data_of(victim);
+        self.testbed.set_disk(victim, DiskFault::BadSectors);
+        self.until("the store notices the failing reads", async |run| {
+            mark_bad(&data, "kv/*.sst");
+            let log = run.testbed.cluster.store(victim).log();
+            let has_noticed =
+                log.contains("the store is damaged") || log.contains("after a failed read");
+            if has_noticed { Ok(()) } else { Err("it has not".to_owned()) }
         })
         .await;
-        IS_REPAIRING.store(false, SeqCst);
+        self.let_pass(Duration::from_secs(3)).await;
+        self.expect_writes().await;
+        self.testbed.set_disk(victim, DiskFault::None);
+        self.expect_health().await;
+        self.testbed.is_faulty[victim] = false;
     }
 
     pub(crate) async fn flip_metadata_bit(&mut self) {

@@ -93,9 +93,9 @@ pub(crate) async fn run(cell: &Cell, site: &mut Site, rng: &mut Rng) -> String {
             .is_some_and(|file| harm.apply(&data.join(file), &older.join(file), rng));
         let serves = start(site, *host).await;
         assert!(serves || is_harmed, "an intact server does not start");
-        if STORES.contains(host) {
-            check_store(site, *host, &client, &ledger, serves).await;
-        }
+        let is_damaged =
+            STORES.contains(host) && check_store(site, *host, &client, &ledger, serves).await;
+        assert!(is_harmed || !is_damaged, "an intact store reports damage");
         until("all data is read", async || ledger.verify(&client).await).await;
         assert!(until("a timestamp", async || Ok(client.timestamp().await?)).await > timestamp);
         if !serves && harms.len() > 1 {
@@ -104,15 +104,9 @@ pub(crate) async fn run(cell: &Cell, site: &mut Site, rng: &mut Rng) -> String {
             assert!(start(site, *host).await, "the intact directory works");
         }
         std::fs::remove_dir_all(intact).unwrap();
-        let is_replaced = site.process(*host).log().contains("under a new id");
-        assert!(is_harmed || !is_replaced, "an intact store replaces itself");
-        if is_replaced {
-            // These are the files of another store now.
-            std::fs::remove_dir_all(&older).unwrap();
-        }
         outcomes.push(match (is_harmed, serves) {
             (false, _) => "-",
-            (true, true) if is_replaced => "replaced",
+            (true, true) if is_damaged => "damaged",
             (true, true) => "serves",
             (true, false) => "rejects",
         });
@@ -140,7 +134,14 @@ fn expect_advice(log: &str) {
     assert!(ADVICE.iter().any(|advice| reason.contains(advice)), "no advice: {log}");
 }
 
-async fn check_store(site: &Site, host: Host, client: &Client, ledger: &Ledger, serves: bool) {
+/// Returns whether the store runs with damage that `status` reports.
+async fn check_store(
+    site: &Site,
+    host: Host,
+    client: &Client,
+    ledger: &Ledger,
+    serves: bool,
+) -> bool {
     if !serves {
         until("status says why the store does not start", async || {
             let status = health::Monitor::new(client.admin()).assess().await;
@@ -148,13 +149,24 @@ async fn check_store(site: &Site, host: Host, client: &Client, ledger: &Ledger, 
             if is_told { Ok(()) } else { Err(format!("{status:?}").into()) }
         })
         .await;
-        return;
+        return false;
     }
-    until("the store serves all data", async || {
-        // This reads all replicas, and so begins the repair of a corrupt file.
-        site.ctl("check").await.result()?;
+    until("the store serves all data, or reports its damage", async || {
+        // This reads all replicas, and so finds a corrupt file.
+        let checked = site.ctl("check").await.result();
+        let status = health::Monitor::new(client.admin()).assess().await;
+        let report = format!("{host}:20160 is damaged");
+        if status.problems.iter().any(|problem| problem.text.contains(&report)) {
+            return Ok(true);
+        }
+        // The store has started, and has then met corruption that it cannot avoid.
+        if status.advice.contains("too corrupt to run") {
+            return Ok(true);
+        }
+        checked?;
         lead_from(client, [host; 2]).await?;
-        ledger.verify(client).await
+        ledger.verify(client).await?;
+        Ok(false)
     })
-    .await;
+    .await
 }

@@ -1,12 +1,10 @@
-//! The matrix of kills: a store dies at each step of its start, and of its replacement.
+//! The matrix of kills: a store dies at each step of its start.
 //!
 //! A step is a call that creates, syncs, renames or removes a file. The steps are counted until a run ends without reaching
 //! the chosen one, so new steps are covered without a change here.
 
 use std::fmt;
-use std::path::Path;
 
-use engine::Damage;
 use rpc::Cluster as _;
 use test_support::cluster::{Cluster, DiskFault, Settings, binary, kill_at_step, last_release};
 use tinykv_client::Client;
@@ -19,13 +17,12 @@ const STEPS_MIN: u64 = 20;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Scenario {
-    /// The directory is new, as it is at the end of a replacement.
+    /// The directory is new.
     FirstStart,
     /// All stores of a cluster of this size are killed, and killed again in each of their next two starts.
     Restart(usize),
     /// The last release is killed during its start, and this version takes over.
     Upgrade,
-    Replacement,
 }
 
 impl fmt::Display for Scenario {
@@ -34,13 +31,8 @@ impl fmt::Display for Scenario {
     }
 }
 
-pub(crate) const SCENARIOS: [Scenario; 5] = [
-    Scenario::FirstStart,
-    Scenario::Restart(1),
-    Scenario::Restart(3),
-    Scenario::Upgrade,
-    Scenario::Replacement,
-];
+pub(crate) const SCENARIOS: [Scenario; 4] =
+    [Scenario::FirstStart, Scenario::Restart(1), Scenario::Restart(3), Scenario::Upgrade];
 
 /// Runs a scenario for every step, or for a single random one.
 pub(crate) async fn run(scenario: Scenario, is_sample: bool, rng: &mut Rng) -> String {
@@ -71,7 +63,6 @@ impl Run {
         let stores = match scenario {
             Scenario::FirstStart | Scenario::Upgrade => 1,
             Scenario::Restart(stores) => stores,
-            Scenario::Replacement => 3,
         };
         let settings = Settings {
             scheduler: vec!["schedule.max-store-disconnect-time=2s", "schedule.max-interval=200ms"],
@@ -120,12 +111,11 @@ impl Run {
                 self.cluster.use_binaries_in(own);
                 is_reached
             }
-            Scenario::Replacement => return self.interrupt_replacement(step).await,
         };
         (0..self.stores).for_each(|index| self.cluster.start_store(index));
         self.expect_all_data().await;
         for (_, log) in self.cluster.logs() {
-            assert!(!log.contains("repair"), "an interrupted start is no damage: {log}");
+            assert!(!log.contains("damage"), "an interrupted start is no damage: {log}");
         }
         is_reached
     }
@@ -143,38 +133,11 @@ impl Run {
     /// Returns whether the store was killed before it served. It does not run afterwards.
     async fn interrupt_start(&mut self, index: usize, step: u64) -> bool {
         let data = self.cluster.data_of(index);
-        kill_at_step(&data, step, false);
+        kill_at_step(&data, step);
         let mut store = self.cluster.spawn_store(index);
-        let is_killed = is_killed_before(&mut store, |log| log.contains("serving")).await;
+        let is_killed = is_killed_in_start(&mut store).await;
         drop(store);
-        kill_at_step(&data, 0, false);
-        is_killed
-    }
-
-    async fn interrupt_replacement(&mut self, step: u64) -> bool {
-        let data = self.cluster.data_of(0);
-        let stores = async || self.client.scheduler().stores(true).await.unwrap().len();
-        let stores_before = stores().await;
-        let completions = |log: &str| log.matches("the repair is complete").count();
-        let before = completions(&self.cluster.store(0).log());
-        kill_at_step(&data, step, true);
-        Damage::of(&data.join("kv")).add(Path::new("999999.sst"), "a test");
-        let is_killed =
-            is_killed_before(self.cluster.store(0), |log| completions(log) > before).await;
-        kill_at_step(&data, 0, true);
-        if is_killed {
-            drop(self.cluster.take_store(0));
-            self.cluster.start_store(0);
-        }
-        until("the store joins under a new id", async || {
-            if stores().await == stores_before + 1 {
-                Ok(())
-            } else {
-                Err(self.cluster.store(0).log().into())
-            }
-        })
-        .await;
-        self.expect_all_data().await;
+        kill_at_step(&data, 0);
         is_killed
     }
 
@@ -195,17 +158,14 @@ impl Run {
     }
 }
 
-/// Waits until a store is killed, or its log shows that it has got through.
-async fn is_killed_before(
-    store: &mut launcher::Process,
-    is_through: impl Fn(&str) -> bool,
-) -> bool {
+/// Waits until a store is killed, or serves.
+async fn is_killed_in_start(store: &mut launcher::Process) -> bool {
     until("the store is killed or gets through", async || {
         let status = store.exit_status();
         let log = store.log();
         assert!(status.is_none_or(|it| it.code().is_none()), "the store gives up: {log}");
         match status {
-            _ if is_through(&log) => Ok(false),
+            _ if log.contains("serving") => Ok(false),
             Some(_) => Ok(true),
             None => Err(log.into()),
         }

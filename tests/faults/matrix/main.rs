@@ -2,9 +2,9 @@
 //!
 //! | matrix | what must hold in each cell |
 //! |---|---|
-//! | [`files`] | A server serves everything that it has acknowledged, if necessary after replacing itself, or it does not start and says what to do. |
+//! | [`files`] | A server serves everything that it has acknowledged, or it reports its damage, or it does not start and says what to do. |
 //! | [`links`] and resources | Old and new clients are soon served again, and `status` names the faulty server or link. |
-//! | [`kills`] | A store that dies during its start or its replacement needs no administrator. |
+//! | [`kills`] | A store that dies during its start needs no administrator. |
 //!
 //! The cells are the products of tables. A run fails if a cluster has a file or a port that these tables lack.
 

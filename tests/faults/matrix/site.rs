@@ -28,7 +28,7 @@ pub(crate) const APPLICATION: Host = Host(8);
 /// A gateway runs only in the cells that are about it.
 pub(crate) const GATEWAY: Host = ADMIN;
 
-/// A store that replaces itself waits for several heartbeats, which are ten seconds apart.
+/// Some cells wait for several heartbeats of the stores, which are ten seconds apart.
 const TIMEOUT: Duration = Duration::from_mins(2);
 
 #[derive(Clone, Copy, Debug, PartialEq)]

@@ -21,16 +21,14 @@
 #include <unistd.h>
 
 // As `DiskFault` in src/machine.rs.
-enum { NONE, SLOW, HUNG, NO_SPACE, SLOW_FLUSH, HUNG_LOG, STUTTERING, NOISY, SLOW_READS, BAD_SECTORS };
+enum { NONE, SLOW, HUNG, NO_SPACE, SLOW_FLUSH, HUNG_LOG, STUTTERING, NOISY, SLOW_READS, BAD_SECTORS, ONE_BAD_READ, BAD_NEW_FILES, VERY_SLOW };
 
 static struct faults {
     char disk;
-    char counts_only_repair;
     int64_t seconds_ahead;
     int64_t steps_until_kill;
 } no_faults;
 static volatile struct faults *faults = &no_faults;
-static char forgotten[4096];
 static int (*real_clock)(clockid_t, struct timespec *);
 
 __attribute__((constructor)) static void map_faults(int count, char **arguments) {
@@ -40,7 +38,6 @@ __attribute__((constructor)) static void map_faults(int count, char **arguments)
         if (fnmatch("-path=*", argument, 0) != 0 && fnmatch("-data-dir=*", argument, 0) != 0) continue;
         char path[4096];
         snprintf(path, sizeof path, "%s.fault", strchr(argument, '=') + 1);
-        snprintf(forgotten, sizeof forgotten, "%s/forgotten", strchr(argument, '=') + 1);
         int file = open(path, O_RDWR | O_CREAT | O_CLOEXEC, 0600);
         if (file < 0 || ftruncate(file, sizeof *faults) != 0) return;
         void *page = mmap(NULL, sizeof *faults, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
@@ -74,19 +71,18 @@ static int fails(int file) {
 }
 
 // Counts a call that creates, syncs, renames or removes a file. The count continues if the server restarts itself.
-static void step(const char *path) {
+static void step(void) {
     if (faults->steps_until_kill <= 0) return;
-    int is_repair = strstr(path, "DAMAGED") || strstr(path, "forgotten") || access(forgotten, F_OK) == 0;
-    if (faults->counts_only_repair && !is_repair) return;
     if (__sync_sub_and_fetch(&faults->steps_until_kill, 1) == 0) kill(getpid(), SIGKILL);
 }
 
 static int sync_file(long call, int file) {
     char link[64], path[4096] = "";
     snprintf(link, sizeof link, "/proc/self/fd/%d", file);
-    if (readlink(link, path, sizeof path - 1) > 0) step(path);
+    if (readlink(link, path, sizeof path - 1) > 0) step();
     if (faults->disk == SLOW_FLUSH && fnmatch("*/kv/*.log", path, 0) == 0) usleep(60000);
     if (faults->disk == SLOW) usleep(200000);
+    if (faults->disk == VERY_SLOW) usleep(700000);
     unsigned noise;
     if (faults->disk == NOISY && getrandom(&noise, sizeof noise, 0) > 0) usleep(noise % 300000);
     while (faults->disk == HUNG_LOG && fnmatch("*.log", path, 0) == 0) usleep(10000);
@@ -103,7 +99,9 @@ ssize_t write(int file, const void *bytes, size_t count) {
 
 static int read_fails(int file) {
     struct stat about;
-    if (faults->disk != BAD_SECTORS || fstat(file, &about) != 0 || !(about.st_mode & S_ISVTX)) return 0;
+    int is_bad = faults->disk == BAD_SECTORS || faults->disk == ONE_BAD_READ || faults->disk == BAD_NEW_FILES;
+    if (!is_bad || fstat(file, &about) != 0 || !(about.st_mode & S_ISVTX)) return 0;
+    if (faults->disk == ONE_BAD_READ) faults->disk = NONE;
     errno = EIO;
     return 1;
 }
@@ -122,18 +120,19 @@ int open(const char *path, int flags, ...) {
     va_start(rest, flags);
     int mode = flags & O_CREAT || (flags & O_TMPFILE) == O_TMPFILE ? va_arg(rest, int) : 0;
     va_end(rest);
-    if (flags & O_CREAT) step(path);
+    if (flags & O_CREAT) step();
+    if (faults->disk == BAD_NEW_FILES && fnmatch("*.sst", path, 0) == 0) mode |= S_ISVTX;
     return openat(AT_FDCWD, path, flags, mode);
 }
 
 int open64(const char *path, int flags, ...) __attribute__((alias("open")));
 
 int rename(const char *from, const char *to) {
-    step(to);
+    step();
     return renameat(AT_FDCWD, from, AT_FDCWD, to);
 }
 
 int unlink(const char *path) {
-    step(path);
+    step();
     return unlinkat(AT_FDCWD, path, 0);
 }

@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io::Write as _;
 use std::os::fd::AsRawFd as _;
-use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::{FileExt as _, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
@@ -155,6 +155,12 @@ pub enum DiskFault {
     SlowReads,
     /// They succeed, but reads fail with `EIO` in the files that have the sticky bit.
     BadSectors,
+    /// The same, but only for a single read.
+    OneBadRead,
+    /// The same as `BadSectors`, and each new SST file gets the sticky bit.
+    BadNewFiles,
+    /// A sync takes 700 ms.
+    VerySlow,
 }
 
 impl DiskFault {
@@ -169,6 +175,14 @@ impl DiskFault {
     }
 }
 
+/// Sets the sticky bit of a store's files of one kind, such as `kv/*.sst`, so that the faults of reads apply to them.
+pub fn mark_bad(data: &Path, kind: &str) {
+    for file in crate::files::list(data).remove(kind).unwrap_or_default() {
+        // A compaction may just have removed the file.
+        let _ = std::fs::set_permissions(data.join(file), PermissionsExt::from_mode(0o1600));
+    }
+}
+
 /// Sets how far the wall clock of a server is ahead. It must have preloaded [`DiskFault::library`].
 pub fn set_clock(data: &Path, seconds_ahead: i64) {
     write_fault(data, 8, &seconds_ahead.to_ne_bytes());
@@ -176,8 +190,7 @@ pub fn set_clock(data: &Path, seconds_ahead: i64) {
 
 /// Kills a store just before it creates, syncs, renames or removes a file for the `step`th time from now. Zero cancels that.
 /// The store must have preloaded [`DiskFault::library`].
-pub fn kill_at_step(data: &Path, step: u64, counts_only_repair: bool) {
-    write_fault(data, 1, &[counts_only_repair.into()]);
+pub fn kill_at_step(data: &Path, step: u64) {
     write_fault(data, 16, &step.to_ne_bytes());
 }
 

@@ -30,7 +30,7 @@ use tempfile::TempDir;
 pub use ctl::{Finished, ctl};
 pub use machine::{
     DiskFault, Interference, SmallDisk, VolatileDisk, flip_bits, flip_random_bit, kill_at_step,
-    preload_library, set_clock,
+    mark_bad, preload_library, set_clock,
 };
 pub use playground::Playground;
 pub use process::{Process, binary, status_page};

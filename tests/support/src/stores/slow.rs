@@ -121,7 +121,7 @@ mod tests {
         type Task = &'static str;
 
         fn run(&mut self, task: &'static str) {
-            self.0.send(Completion::Failed(task.to_owned())).expect("the receiver exists");
+            self.0.send(Completion::Failed(task.into())).expect("the receiver exists");
         }
     }
 

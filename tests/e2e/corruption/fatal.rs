@@ -1,0 +1,112 @@
+//! A store that is too corrupt to run exits with advice, and is replaced like a lost machine.
+
+use std::fs;
+
+use engine::{Cf, Compression, Durability, Engines, Layout, OpenMode, WriteBatch};
+use prost::Message as _;
+use raftstore::state;
+use test_support::cluster::Cluster;
+use test_support::files;
+use test_support::wait::until;
+
+use super::{SCRUB, find, settings, start};
+use crate::fixture::Fixture;
+
+/// The exit status that the units do not restart.
+const CORRUPT: i32 = 117;
+
+impl Fixture {
+    /// Lowers the applied index of a stopped store with one region, as a crash would. The new index is `distance` below
+    /// that of the entry that contains `pattern`.
+    fn rewind(&self, index: usize, pattern: &[u8], distance: u64) {
+        let mut config = engine::Config::default();
+        config.raft.compression = Compression::None;
+        let engines =
+            Engines::open(&self.cluster.data_of(index), &config, OpenMode::MustExist).unwrap();
+        let region = state::live_regions(&*engines.kv).unwrap()[0].region_id();
+        let mut apply_state = state::apply_state(&*engines.kv, region).unwrap().unwrap();
+        let has_pattern = |entry: &u64| {
+            let key = raftstore::keys::raft_log(region, *entry);
+            let found = engines.raft.get(Cf::Local, &key).unwrap().unwrap_or_default();
+            find(&found, pattern).is_some()
+        };
+        let entry = (1..=apply_state.applied_index).find(has_pattern).expect("it is in the log");
+        apply_state.applied_index = entry - distance;
+        let mut batch = WriteBatch::new();
+        batch.put(Cf::Local, raftstore::keys::apply_state(region), apply_state.encode_to_vec());
+        engines.kv.write(&batch, Durability::Synced).unwrap();
+    }
+
+    /// Starts a store as often as a container would, and then follows its advice.
+    async fn replace_corrupt_store(&mut self, index: usize) {
+        let id = self.store_id(index).await;
+        for _ in 0..3 {
+            let (status, log) = self.cluster.spawn_store(index).finish();
+            assert_eq!(status.code(), Some(CORRUPT), "{log:?}");
+        }
+        assert!(
+            files::list(&self.cluster.data_of(index)).contains_key("kv/*.sst"),
+            "the data stays"
+        );
+        self.wait_for_advice("too corrupt to run").await;
+        self.cluster.ctl(&format!("store forget {id}")).success();
+        self.cluster.replace_machine(index);
+        self.cluster.start_store(index);
+        until("the old replicas are gone", async || !self.peers().await.contains_key(&id)).await;
+        self.wait_for_health().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_store_that_has_lost_synced_writes_exits() {
+    let (mut fixture, rows) = start(3, &[]).await;
+    for kind in ["kv/*.log", "raft/*.log"] {
+        fixture.cluster.stop_store(0);
+        let data = fixture.cluster.data_of(0);
+        for log in &files::list(&data)[kind] {
+            fs::write(data.join(log), "").unwrap();
+        }
+        fixture.replace_corrupt_store(0).await;
+    }
+    fixture.expect(&rows).await;
+    fixture.expect_equal_replicas().await;
+}
+
+/// A damaged store goes on voting if it can. This one cannot, because each of its starts needs the corrupt entry.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_store_that_needs_a_corrupt_entry_exits() {
+    let settings = settings(&[
+        "engine.raft.compression=none",
+        "raftstore.log-gc-period=1h",
+        "raftstore.split-check-period=1h",
+    ]);
+    let mut fixture = Fixture::with(Cluster::start(3, &settings)).await;
+    fixture.wait_for_replicas().await;
+    let rows = fixture.fill(10).await;
+    // A store reads the last applied entry while it opens, and the next one when it already serves.
+    for distance in [0, 1] {
+        // Each of these entries is larger than a block, so the middle one shares its block with no other record.
+        for word in ["before", "corrupt", "after"] {
+            fixture.client.raw().put("key", word.repeat(4000)).await.unwrap();
+        }
+        fixture.expect_equal_replicas().await;
+        fixture.cluster.stop_store(0);
+        fixture.rewind(0, b"corruptcorrupt", distance);
+        fixture.corrupt_bytes(0, Layout::Raft, b"corruptcorrupt");
+        fixture.replace_corrupt_store(0).await;
+    }
+    fixture.expect(&rows).await;
+    fixture.expect_equal_replicas().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn status_advises_recover_if_two_stores_are_too_corrupt() {
+    let (mut fixture, _) = start(3, &[SCRUB]).await;
+    for index in 1..3 {
+        fixture.cluster.kill_store(index);
+        // The properties of a file name its column family.
+        fixture.corrupt_footers(index, Cf::Local.name().as_bytes());
+        assert_eq!(fixture.cluster.spawn_store(index).finish().0.code(), Some(CORRUPT));
+    }
+    fixture.wait_for_advice("recover.md").await;
+}
