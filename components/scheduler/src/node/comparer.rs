@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use proto::StoreId;
 use proto::metapb::Region;
 use rpc::Admin;
 use rpc::admin::Hashed;
@@ -60,8 +61,11 @@ impl Comparer {
             return Ok(());
         }
         let admin = self.state.admin().await?;
+        let mut skipped = BTreeSet::new();
         for region in regions {
-            let Some(finding) = self.examine(&admin, &region).await? else { continue };
+            let Some(finding) = self.examine(&admin, &region, &mut skipped).await? else {
+                continue;
+            };
             self.state.run_as_leader(|core| {
                 core.cluster.record_finding(region.region_id(), finding, clock.now());
                 Ok(())
@@ -71,8 +75,14 @@ impl Comparer {
     }
 
     /// Returns who can read a region, or `None` if its replicas differ, or if another region has taken its place.
-    async fn examine(&self, admin: &Admin, region: &Region) -> Outcome<Option<Finding>> {
-        let hashed = match admin.compare_replicas(&region.start_key, &mut BTreeSet::new()).await {
+    /// The stores in `skipped` are not asked, and those that deliver no hash are added.
+    async fn examine(
+        &self,
+        admin: &Admin,
+        region: &Region,
+        skipped: &mut BTreeSet<StoreId>,
+    ) -> Outcome<Option<Finding>> {
+        let hashed = match admin.compare_replicas(&region.start_key, skipped).await {
             Ok(hashed) => hashed,
             Err(error) => {
                 warn!(self.logger, "the comparison of replicas skips a region"; "error" => %error);
@@ -84,6 +94,10 @@ impl Comparer {
         if hashed.differs() || hashed.region.id != region.id {
             return Ok(None);
         }
+        // A store whose disk is full applies no entries, so each of its regions would wait for a hash in vain. Skipping it is
+        // safe, because a finding that lacks a healthy voter allows no move.
+        let missing = hashed.missing().filter(|peer| !hashed.region.is_learner(peer.id));
+        skipped.extend(missing.map(|peer| peer.on_store()));
         Ok(Some(Finding {
             epoch: hashed.region.epoch(),
             readable: hashed.readable().map(|(peer, _)| peer.on_store()).collect(),
