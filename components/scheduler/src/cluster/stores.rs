@@ -25,7 +25,7 @@ pub const DISCONNECTED_AFTER: Duration = Duration::from_secs(20);
 /// A disk with this much free space has room for more regions, regardless of its capacity.
 const SPACE_MIN: u64 = 1 << 30;
 
-/// How long a store is the last choice for a repair after one of its learners was unresponsive.
+/// How long a store is the last choice for a repair after one of its learners has failed to catch up.
 const LEARNER_FAILURE_BACKOFF: Duration = Duration::from_mins(10);
 
 /// A store.
@@ -48,8 +48,8 @@ pub struct Store {
     cpu_readings: [Option<CpuReading>; 2],
     /// The time without a heartbeat after which the store is disconnected.
     pub disconnected_after: Duration,
-    /// The time at which a leader last reported a learner on this store as unresponsive.
-    pub learner_unresponsive_at: Option<Instant>,
+    /// The last time at which a learner on this store was unresponsive or overdue.
+    pub learner_failed_at: Option<Instant>,
     /// Whether the last heartbeat has reported corrupt or unreadable files.
     pub is_damaged: bool,
     /// When and why the store has last failed to start.
@@ -78,7 +78,7 @@ impl Store {
             load: Load::default(),
             cpu_readings: [None; 2],
             disconnected_after: DISCONNECTED_AFTER,
-            learner_unresponsive_at: None,
+            learner_failed_at: None,
             is_damaged: false,
             failure: None,
         }
@@ -168,7 +168,7 @@ impl Store {
     /// Returns whether a learner on this store has recently failed to catch up. A store that reaches the scheduler may
     /// still be partitioned from other stores.
     pub fn has_recent_learner_failure(&self, now: Instant) -> bool {
-        self.learner_unresponsive_at.is_some_and(|at| now.since(at) < LEARNER_FAILURE_BACKOFF)
+        self.learner_failed_at.is_some_and(|at| now.since(at) < LEARNER_FAILURE_BACKOFF)
     }
 
     /// Returns the time since the last heartbeat.

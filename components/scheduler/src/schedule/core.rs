@@ -110,7 +110,9 @@ impl Core {
         if reported.is_meta_changed {
             note_ids(&mut self.ids, &reported.region.meta);
         }
-        self.cluster.note_unresponsive_learners(&reported.region, now);
+        let operator = self.controller.get(reported.region.id());
+        let is_overdue = operator.is_some_and(|operator| operator.is_overdue(now));
+        self.cluster.note_failing_learners(&reported.region, is_overdue, now);
         let command = self.controller.dispatch(self.cluster.view(now), &reported.region);
         Ok((reported, command))
     }

@@ -15,13 +15,19 @@ fn learners(region: &RegionInfo) -> impl Iterator<Item = &Peer> {
 }
 
 impl Cluster {
-    /// Remembers the stores of unresponsive learners. Otherwise each new attempt of a repair would choose the same
-    /// store.
-    pub(crate) fn note_unresponsive_learners(&mut self, region: &RegionInfo, now: Instant) {
-        for peer in learners(region).filter(|peer| region.peer_down_time(peer.peer_id()).is_some())
-        {
+    /// Remembers the stores of learners that are unresponsive, or whose operator is overdue. The latter respond, but may be
+    /// unable to read the snapshots that they receive. Otherwise each new attempt of a repair would choose the same store.
+    pub(crate) fn note_failing_learners(
+        &mut self,
+        region: &RegionInfo,
+        is_overdue: bool,
+        now: Instant,
+    ) {
+        let is_failing =
+            |peer: &&Peer| is_overdue || region.peer_down_time(peer.peer_id()).is_some();
+        for peer in learners(region).filter(is_failing) {
             if let Some(store) = self.stores.get_mut(peer.on_store()) {
-                store.learner_unresponsive_at = Some(now);
+                store.learner_failed_at = Some(now);
             }
         }
     }

@@ -409,16 +409,28 @@ impl Operator {
 
     /// Returns whether the timeout has passed.
     pub fn is_timed_out(&self, now: Instant) -> bool {
+        self.has_run_for(self.timeout(), now)
+    }
+
+    /// Returns whether half of the timeout has passed, which is far more than a working store needs.
+    pub fn is_overdue(&self, now: Instant) -> bool {
+        self.has_run_for(self.timeout() / 2, now)
+    }
+
+    fn has_run_for(&self, time: Duration, now: Instant) -> bool {
+        !self.is_done() && self.started.is_some_and(|started| now.since(started) > time)
+    }
+
+    fn timeout(&self) -> Duration {
         // A move that cannot even begin must not keep the budgets of its stores for long.
         let awaits_first_transfer =
             self.current == 0 && matches!(self.step(), Some(Step::TransferLeader { .. }));
-        let limit = if self.kind.intersects(Kind::REGION) && !awaits_first_transfer {
+        if self.kind.intersects(Kind::REGION) && !awaits_first_transfer {
             let copying = Duration::from_secs(self.size_mib.saturating_mul(SECONDS_PER_MIB));
             copying.max(REGION_OPERATOR_TIMEOUT)
         } else {
             LEADER_OPERATOR_TIMEOUT
-        };
-        !self.is_done() && self.started.is_some_and(|started| now.since(started) > limit)
+        }
     }
 }
 

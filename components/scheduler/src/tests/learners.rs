@@ -145,3 +145,14 @@ fn repair_avoids_a_store_with_an_unresponsive_learner() {
     fixture.pass(Duration::from_mins(10));
     assert_eq!(target(&mut fixture), StoreId::new(4));
 }
+
+#[test]
+fn a_learner_that_responds_but_never_catches_up_counts_as_a_failure() {
+    let (mut fixture, region) = moving();
+    for has_failed in [false, true] {
+        fixture.pass(Duration::from_mins(3));
+        fixture.core.region_heartbeat(region.clone(), fixture.now).unwrap();
+        let store = fixture.core.cluster.stores.get(StoreId::new(4)).unwrap();
+        assert_eq!(store.has_recent_learner_failure(fixture.now), has_failed);
+    }
+}

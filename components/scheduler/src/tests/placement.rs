@@ -43,9 +43,9 @@ fn repairs_prefer_another_zone_to_an_emptier_store() {
 #[test]
 fn suspect_store_is_the_last_choice_but_does_not_leave_its_zone_empty() {
     let mut fixture = stores(&[("a", 1), ("a", 2), ("b", 5), ("b", 0), ("c", 0), ("c", 8)]);
-    store(&mut fixture, 5).learner_unresponsive_at = Some(fixture.now);
+    store(&mut fixture, 5).learner_failed_at = Some(fixture.now);
     assert_moves(repair(&mut fixture, &[1, 2, 3]), Kind::REPLICA, 2, 6);
-    store(&mut fixture, 6).learner_unresponsive_at = Some(fixture.now);
+    store(&mut fixture, 6).learner_failed_at = Some(fixture.now);
     assert_moves(repair(&mut fixture, &[1, 2, 3]), Kind::REPLICA, 2, 5);
 }
 
