@@ -10,7 +10,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::Write as _;
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
@@ -21,7 +21,7 @@ use crate::{Engine as _, Error, Result};
 const CORRUPT: &str = "DAMAGED";
 const UNREADABLE: &str = "UNREADABLE";
 
-/// The entry for corruption whose error names no file.
+/// The entry for damage in a file that is not known.
 const UNKNOWN: &str = "unknown";
 
 /// The damage of one engine.
@@ -43,12 +43,16 @@ impl Damage {
 
     /// Returns the names of the corrupt files.
     pub fn corrupt(&self) -> BTreeSet<String> {
-        self.list(CORRUPT)
+        self.list(CORRUPT).unwrap_or_default()
     }
 
     /// Returns the names of the files of which a read has failed.
     pub fn unreadable(&self) -> BTreeSet<String> {
-        self.list(UNREADABLE)
+        match (self.list(CORRUPT), self.list(UNREADABLE)) {
+            (Ok(_), Ok(names)) => names,
+            // While the record itself is unreadable, it may list any file.
+            (Err(_), _) | (_, Err(_)) => BTreeSet::from([UNKNOWN.to_owned()]),
+        }
     }
 
     /// Returns whether no damage is known.
@@ -86,9 +90,14 @@ impl Damage {
         }
     }
 
-    fn list(&self, directory: &str) -> BTreeSet<String> {
-        let entries = fs::read_dir(self.engine.join(directory)).into_iter().flatten().flatten();
-        entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
+    fn list(&self, directory: &str) -> io::Result<BTreeSet<String>> {
+        let directory = self.engine.join(directory);
+        // Unlike the listing, this needs no file descriptor, so a healthy store that has none left stays healthy.
+        if !directory.try_exists()? {
+            return Ok(BTreeSet::new());
+        }
+        let entries = fs::read_dir(directory)?;
+        entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
     }
 
     /// Creates an entry, unless it exists. A failure is ignored, because the caller is already reporting an error, and the

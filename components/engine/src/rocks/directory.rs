@@ -12,7 +12,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;
 
-use super::failure::on_own_read;
+use super::failure::{is_disk_failure, on_own_read};
 use super::{OpenMode, synced};
 use crate::{Error, FORMAT, Layout, Result};
 
@@ -40,6 +40,11 @@ fn holds_data(path: &Path) -> bool {
 /// contains an engine.
 pub(super) fn prepare(path: &Path, layout: Layout, mode: OpenMode) -> Result<bool> {
     let reject = |reason: String| Error::Open { path: path.to_owned(), reason };
+    if let Err(source) = path.try_exists()
+        && is_disk_failure(&source)
+    {
+        return Err(on_own_read(path, "looking for the directory", source));
+    }
     if !path.exists() {
         match mode {
             OpenMode::MustExist => {

@@ -15,8 +15,16 @@ const IO_ERROR: &str = "Input/output error";
 const NO_SPACE: &str = "No space left on device";
 
 /// The words with which RocksDB describes a read.
-const READS: [&str; 4] =
-    ["While pread", "While reading", "for random read", "sequentially reading"];
+const READS: [&str; 8] = [
+    "While pread",
+    "While reading",
+    "for random read",
+    "sequentially reading",
+    "While opendir",
+    "While readdir",
+    "While access",
+    "while stat",
+];
 
 /// Maps a read error.
 pub(super) fn on_read(path: &Path, error: &rocksdb::Error) -> Error {
@@ -103,11 +111,16 @@ fn translate(path: &Path, doing: &'static str, error: &rocksdb::Error) -> Error 
 
 /// Maps the error of a read that the engine has done without RocksDB.
 pub(super) fn on_own_read(path: &Path, doing: &'static str, source: io::Error) -> Error {
-    if Errno::from_io_error(&source) == Some(Errno::IO) {
+    if is_disk_failure(&source) {
         let reason = format!("{source} while {doing}");
         return Error::Unreadable { path: path.to_owned(), reason };
     }
     Error::io(path, doing, source)
+}
+
+/// Returns whether the disk has failed, as opposed to a wrong path or a lack of permissions.
+pub(super) fn is_disk_failure(error: &io::Error) -> bool {
+    Errno::from_io_error(error) == Some(Errno::IO)
 }
 
 fn corrupt(path: &Path, message: &str) -> Error {

@@ -134,6 +134,20 @@ fn only_a_file_that_was_unreadable_and_no_longer_is_can_be_forgotten() {
 }
 
 #[test]
+fn a_record_that_cannot_be_listed_counts_as_damage() {
+    let home = tempfile::tempdir().unwrap();
+    let damage = Damage::of(home.path());
+    // The listing of a file fails.
+    let record = home.path().join("DAMAGED");
+    fs::write(&record, "").unwrap();
+    damage.forget_readable();
+    assert!(!damage.is_empty() && damage.corrupt().is_empty());
+
+    fs::remove_file(record).unwrap();
+    assert!(damage.is_empty());
+}
+
+#[test]
 fn an_engine_with_a_missing_file_still_checks_its_wal() {
     for is_wal_corrupt in [false, true] {
         let home = tempfile::tempdir().unwrap();
