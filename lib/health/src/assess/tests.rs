@@ -42,6 +42,19 @@ fn the_advice_for_a_damaged_store_follows_its_replicas() {
     assert!(empty.advice.contains("`tinykv-ctl store remove 5`"), "{empty:?}");
 }
 
+#[test]
+fn all_damaged_stores_are_named_and_an_upgrade_comes_before_their_repair() {
+    let mut cluster = cluster(&[1, 4, 5], &[], &[ALL]);
+    for store in &mut cluster.stores[..2] {
+        store.damage = "is damaged: kv/000012.sst is corrupt".to_owned();
+    }
+    cluster.versions = ["0.6.0", "0.7.0"].map(|it| (it.to_owned(), Vec::new())).into();
+    cluster.update_leaders();
+    let found = assess(&cluster);
+    assert!(found.title.starts_with("Store 4") && found.title.ends_with("Store 1 is damaged too."));
+    assert!(found.advice.contains("finish the upgrade"), "{found:?}");
+}
+
 /// Creates a cluster with these stores, of which some are down. Each region is given by its stores; the first one
 /// leads, unless it is down.
 fn cluster(stores: &[u64], unresponsive: &[u64], regions: &[&[u64]]) -> Cluster {
