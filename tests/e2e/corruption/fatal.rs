@@ -45,7 +45,7 @@ impl Fixture {
             assert_eq!(status.code(), Some(CORRUPT), "{log:?}");
         }
         assert!(
-            files::list(&self.cluster.data_of(index)).contains_key("kv/*.sst"),
+            !files::of_kind(&self.cluster.data_of(index), "kv/*.sst").is_empty(),
             "the data stays"
         );
         self.wait_for_advice("too corrupt to run").await;

@@ -150,12 +150,23 @@ fn record_bounds(content: &[u8], format: Format) -> Vec<usize> {
 
 fn kind_of(file: &Path) -> (&'static str, Format) {
     let name = file.file_name().expect("a file has a name").to_string_lossy();
-    let matches = |pattern: &str| match pattern.split_once('*') {
+    let kind = KINDS.iter().find(|(pattern, _)| matches(&name, pattern));
+    *kind.unwrap_or_else(|| panic!("the matrix of files has no row for {}", file.display()))
+}
+
+fn matches(name: &str, pattern: &str) -> bool {
+    match pattern.split_once('*') {
         Some((start, end)) => name.starts_with(start) && name.ends_with(end),
         None => name == pattern,
-    };
-    let kind = KINDS.iter().find(|(pattern, _)| matches(pattern));
-    *kind.unwrap_or_else(|| panic!("the matrix of files has no row for {}", file.display()))
+    }
+}
+
+/// Returns the files of one kind. Unlike [`list`], this also works for a running server, which has temporary files.
+pub fn of_kind(directory: &Path, kind: &str) -> Vec<PathBuf> {
+    let pattern = directory.join(kind);
+    let mut files = files_below(directory);
+    files.retain(|file| matches(&file.to_string_lossy(), &pattern.to_string_lossy()));
+    files
 }
 
 /// Returns the relative paths of the files below a directory, by their kinds, such as `kv/*.log`.

@@ -177,9 +177,9 @@ impl DiskFault {
 
 /// Sets the sticky bit of a store's files of one kind, such as `kv/*.sst`, so that the faults of reads apply to them.
 pub fn mark_bad(data: &Path, kind: &str) {
-    for file in crate::files::list(data).remove(kind).unwrap_or_default() {
+    for file in crate::files::of_kind(data, kind) {
         // A compaction may just have removed the file.
-        let _ = std::fs::set_permissions(data.join(file), PermissionsExt::from_mode(0o1600));
+        let _ = std::fs::set_permissions(file, PermissionsExt::from_mode(0o1600));
     }
 }
 
