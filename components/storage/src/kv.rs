@@ -137,12 +137,12 @@ impl Kv {
         atomic: Atomic,
         arrivals: Option<&'a Arrivals>,
     ) -> impl Future<Output = Result<Evaluated>> {
+        self.atomics().run(context.into(), atomic, arrivals)
+    }
+
+    fn atomics(&self) -> Atomics<'_> {
         let Kv { pipeline, locks, groups, bounds, .. } = self;
-        Atomics { pipeline, waits: &locks.waits, groups, bounds }.run(
-            context.into(),
-            atomic,
-            arrivals,
-        )
+        Atomics { pipeline, waits: &locks.waits, groups, bounds }
     }
 
     /// Returns a snapshot for reads at `version`, for callers such as the coprocessor.
@@ -189,6 +189,22 @@ impl Kv {
             return Err(RegionError::Busy("the transaction is being recovered").into());
         }
         second
+    }
+
+    /// Like [`check_status`](Self::check_status). A check that follows a lost response may share its write with other checks,
+    /// and with atomic operations.
+    pub async fn check_status_in_group(
+        &self,
+        context: RequestContext<'_>,
+        mut check: CheckStatus,
+        arrivals: Option<&Arrivals>,
+    ) -> Result<TxnStatus> {
+        if check.ends_transaction()
+            && let Some(status) = self.atomics().check(context, &mut check, arrivals).await?
+        {
+            return Ok(status);
+        }
+        self.check_status(context.region, check).await
     }
 
     /// Rolls back keys in one write.

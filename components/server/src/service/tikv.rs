@@ -111,7 +111,7 @@ impl Handler for tikvpb::CheckTxnStatusRequest {
     async fn handle(
         mut self,
         service: &Service,
-        _: &Permit,
+        permit: &Permit,
     ) -> Result<CheckTxnStatusResponse, RequestError> {
         let context = context(self.context.take());
         let mut response = CheckTxnStatusResponse::default();
@@ -128,7 +128,12 @@ impl Handler for tikvpb::CheckTxnStatusRequest {
             current_ts: self.current_ts.into(),
             options,
         };
-        let mut status = service.kv.check_status(&context, check.clone()).await?;
+        // A check that leads a group also pays for what the other members read.
+        let budget = ResponseMemory::new(permit);
+        let in_group = RequestContext::new(&context, &budget);
+        let arrivals = service.arrivals.as_deref();
+        let mut status =
+            service.kv.check_status_in_group(in_group, check.clone(), arrivals).await?;
         if matches!(status, TxnStatus::Abandoned { .. })
             && !service.dialect.accepts_undecided_status()
         {

@@ -1,5 +1,6 @@
 //! Reads the versions of single keys.
 
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
@@ -119,9 +120,42 @@ impl<'a> MvccReader<'a> {
         user_key: &[u8],
         start_ts: Timestamp,
     ) -> Result<Option<(Write, Timestamp)>> {
-        // The record is at the start or soon after it. So the search begins there, and does not read
-        // the later versions of a hot key.
-        encode_key_into(&mut self.target, user_key, start_ts);
+        self.walk_since(user_key, start_ts, |write, ts| {
+            if write.start_ts == start_ts {
+                ControlFlow::Break((write, ts))
+            } else {
+                ControlFlow::Continue(())
+            }
+        })
+    }
+
+    /// Like [`write_of`](Self::write_of), for several transactions in one pass.
+    pub(crate) fn writes_of(
+        &mut self,
+        user_key: &[u8],
+        start_ts: &BTreeSet<Timestamp>,
+    ) -> Result<Vec<(Write, Timestamp)>> {
+        let Some(&oldest) = start_ts.first() else { return Ok(Vec::new()) };
+        let mut missing = start_ts.clone();
+        let mut found = Vec::new();
+        self.walk_since(user_key, oldest, |write, ts| {
+            if missing.remove(&write.start_ts) {
+                found.push((write, ts));
+            }
+            if missing.is_empty() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        })?;
+        Ok(found)
+    }
+
+    /// Visits the records of a key from a timestamp on, the oldest first. The record of a transaction is at its start or soon
+    /// after it, so a search in this direction does not read the later versions of a hot key.
+    fn walk_since<T>(
+        &mut self,
+        user_key: &[u8],
+        since: Timestamp,
+        mut visit: impl FnMut(Write, Timestamp) -> ControlFlow<T>,
+    ) -> Result<Option<T>> {
+        encode_key_into(&mut self.target, user_key, since);
         let user = split_key(&self.target)?.0.len();
         self.target.push(0);
         let since_start = KeyRange::new(&self.target[..user], &self.target);
@@ -129,8 +163,8 @@ impl<'a> MvccReader<'a> {
         let mut is_valid = cursor.seek_to_last()?;
         while is_valid {
             let write = Write::parse(cursor.value())?;
-            if write.start_ts == start_ts {
-                return Ok(Some((write, split_key(cursor.key())?.1)));
+            if let ControlFlow::Break(found) = visit(write, split_key(cursor.key())?.1) {
+                return Ok(Some(found));
             }
             is_valid = cursor.prev()?;
         }

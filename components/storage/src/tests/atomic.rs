@@ -17,8 +17,8 @@ use super::fixture::{Builder, keys, put, wait};
 use super::one_phase::{PENDING, UNREACHABLE, prewrite, store};
 use crate::txn::scan_changes::CHANGES_PAGE_KEYS;
 use crate::txn::{
-    AcquireLocks, Arrivals, Atomic, Commit, Count, Evaluated, Get, GetVersioned, Mutation,
-    Rollback, Validate, Validated,
+    AcquireLocks, Arrivals, Atomic, CheckStatus, Commit, Count, Evaluated, Get, GetVersioned,
+    Mutation, Rollback, TxnStatus, Validate, Validated,
 };
 use crate::{Error, KeyError, Kv, Limits, Result};
 
@@ -106,6 +106,89 @@ fn a_failed_condition_waits_for_the_write_that_it_saw() {
     assert!(wait(member).unwrap_err().is_undetermined());
 }
 
+/// Returns the check of a client that has lost the response to the operation with this id.
+fn check<'a>(builder: &'a Builder, id: u64, key: &'static str) -> Request<'a, TxnStatus> {
+    let check = CheckStatus {
+        primary: key.into(),
+        lock_ts: id.into(),
+        current_ts: Timestamp::MAX,
+        ..CheckStatus::default()
+    };
+    Box::pin(async {
+        builder.kv.check_status_in_group((&Context::default()).into(), check, None).await
+    })
+}
+
+#[track_caller]
+fn assert_rolled_back(request: Request<'_, Evaluated>) {
+    assert!(matches!(wait(request).unwrap_err().as_key_error(), Some(KeyError::Retryable(_))));
+}
+
+#[test]
+fn checks_share_a_write_with_operations() {
+    let (builder, _) = store();
+    let commit_ts = result(start(&builder, 1, add("k"))).version.into();
+    assert_eq!(wait(check(&builder, 2, "k")).unwrap(), TxnStatus::NeverSeen);
+    let holder = builder.kv.pipeline.latches.try_acquire(keys(&[b"k"])).unwrap();
+    let before = builder.storage.writes();
+    mark::reset();
+    let checks = [3, 1, 2, 4].map(|id| waiting(check(&builder, id, "k")));
+    let operation = waiting(start(&builder, 5, add("k")));
+    drop(holder);
+    let expected = [
+        TxnStatus::NeverSeen,
+        TxnStatus::Committed { commit_ts },
+        TxnStatus::RolledBack,
+        TxnStatus::NeverSeen,
+    ];
+    assert_eq!(checks.map(|it| wait(it).unwrap()), expected);
+    assert_eq!(result(operation).sums, [2]);
+    assert_eq!(builder.storage.writes(), before + 1);
+    assert_eq!(mark::hits("a group rolls an operation back"), 2);
+    for id in [3, 4] {
+        assert_rolled_back(start(&builder, id, add("k")));
+    }
+}
+
+#[test]
+fn an_operation_and_the_check_of_its_id_see_each_other() {
+    let (builder, fixture) = store();
+    let holder = fixture.abandon_commit(&builder);
+    let in_time = waiting(start(&builder, 1, add("k")));
+    let finds_it = waiting(check(&builder, 1, "k"));
+    let finds_nothing = waiting(check(&builder, 2, "k"));
+    let delayed = waiting(start(&builder, 2, add("k")));
+    drop(holder);
+    let commit_ts = result(in_time).version.into();
+    assert_eq!(wait(finds_it).unwrap(), TxnStatus::Committed { commit_ts });
+    assert_eq!(wait(finds_nothing).unwrap(), TxnStatus::NeverSeen);
+    assert_rolled_back(delayed);
+}
+
+#[test]
+fn a_check_and_its_delayed_operation_wait_until_the_rollback_is_applied() {
+    let (builder, fixture) = store();
+    let holder = fixture.abandon_commit(&builder);
+    // No operation of the group writes the key of the check.
+    let leader = waiting(start(&builder, 1, if_missing("k", add("j"))));
+    let check = waiting(check(&builder, 2, "k"));
+    fixture.is_slow.store(true, Relaxed);
+    drop(holder);
+    let leader = waiting(leader);
+    let check = waiting(check);
+    assert!(builder.kv.pipeline.latches.try_acquire(keys(&[b"k"])).is_none());
+    drop(leader);
+    assert!(wait(check).unwrap_err().is_undetermined());
+}
+
+#[test]
+fn a_check_of_a_locked_key_removes_the_lock() {
+    let (builder, _) = store();
+    assert_eq!(builder.conflicts(prewrite(1, &[put(b"k", b"v")])).unwrap(), []);
+    assert_eq!(wait(check(&builder, 1, "k")).unwrap(), TxnStatus::Expired);
+    assert_eq!(result(start(&builder, 2, add("k"))).sums, [1]);
+}
+
 #[test]
 fn a_group_overtakes_no_other_command() {
     let (builder, fixture) = store();
@@ -125,15 +208,19 @@ fn a_group_overtakes_no_other_command() {
 }
 
 #[test]
-fn members_try_again_if_their_leader_is_rejected() {
+fn a_region_error_ends_all_members_that_name_the_same_region() {
     let (builder, fixture) = store();
     let holder = fixture.abandon_commit(&builder);
     let [leader, member] = [1, 2].map(|id| waiting(start(&builder, id, add("k"))));
+    let atomic = Atomic { id: 3.into(), operation: add("k") };
+    let context = Context { region_id: 7, ..Context::default() };
+    let other: Request<'_, _> = waiting(Box::pin(builder.kv.atomic(&context, atomic, None)));
     fixture.is_deposed.store(true, Relaxed);
     drop(holder);
     assert!(!wait(leader).unwrap_err().is_undetermined());
     fixture.is_deposed.store(false, Relaxed);
-    assert_eq!(result(member).sums, [1]);
+    assert!(!wait(member).unwrap_err().is_undetermined());
+    assert_eq!(result(other).sums, [1]);
 }
 
 /// Starts operations as the requests of one message, with the ids from 1 on.

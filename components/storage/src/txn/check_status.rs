@@ -154,6 +154,13 @@ impl ReadPhase for CheckStatus {
 }
 
 impl CheckStatus {
+    /// Returns whether the check rolls the transaction back unless it has committed, whatever its time to live.
+    pub(crate) fn ends_transaction(&self) -> bool {
+        self.current_ts == Timestamp::MAX
+            && self.options == StatusOptions::default()
+            && !self.lock_ts.is_zero()
+    }
+
     /// Returns the status of a transaction that still has its lock, and rolls it back if the lock has expired.
     /// `may_roll_back` decides that. A lock that names another primary key is the error `not_primary`.
     fn check_lock(&self, mut txn: MvccTxn<'_>, lock: Lock) -> Result<Outcome<TxnStatus>> {

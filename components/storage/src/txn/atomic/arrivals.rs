@@ -9,17 +9,16 @@ use std::collections::btree_map::Entry;
 use parking_lot::Mutex;
 use proto::kvrpcpb::Context;
 
-use super::Verdict;
-use super::groups::Member;
+use super::groups::{Member, Target};
 use crate::pipeline::YieldNow;
 
-/// The region, its version, the peer and the timeout that an operation names. A group has those of its leader.
-type Target = [u64; 4];
+/// The target and the timeout that an operation names. A group has those of its leader.
+type Kind = (Target, u64);
 
 /// The operations of one stream that have just arrived. Streams do not share this, because a leader that is dropped
 /// leaves the outcome unknown for its whole group.
 #[derive(Default)]
-pub struct Arrivals(Mutex<BTreeMap<Target, Gathered>>);
+pub struct Arrivals(Mutex<BTreeMap<Kind, Gathered>>);
 
 /// Operations that have neither latches nor a group. Those that are left when this is dropped try again, each by itself.
 #[derive(Default)]
@@ -27,12 +26,12 @@ pub(super) struct Gathered(pub(super) Vec<Member>);
 
 impl Drop for Gathered {
     fn drop(&mut self) {
-        self.0.drain(..).for_each(|member| member.reply.respond(Verdict::Retry));
+        self.0.drain(..).for_each(Member::retry);
     }
 }
 
 /// Closes a list if the request of its leader is dropped.
-struct Open<'a>(&'a Arrivals, Target);
+struct Open<'a>(&'a Arrivals, Kind);
 
 impl Open<'_> {
     fn close(&self) -> Gathered {
@@ -53,17 +52,15 @@ impl Arrivals {
         context: &Context,
         own: Member,
     ) -> Option<(Member, Gathered)> {
-        let version = context.region_epoch.unwrap_or_default().version;
-        let peer = context.peer.unwrap_or_default().id;
-        let target = [context.region_id, version, peer, context.max_execution_duration_ms];
-        match self.0.lock().entry(target) {
+        let kind = (Target::of(context), context.max_execution_duration_ms);
+        match self.0.lock().entry(kind) {
             Entry::Occupied(mut open) => {
                 open.get_mut().0.push(own);
                 return None;
             }
             Entry::Vacant(vacant) => vacant.insert(Gathered::default()),
         };
-        let open = Open(self, target);
+        let open = Open(self, kind);
         YieldNow::default().await;
         // Another thread may open the next list at once, so this one must be closed only once.
         Some((own, std::mem::ManuallyDrop::new(open).close()))

@@ -10,6 +10,7 @@ use proto::tinykvext::{AtomicWrite, Versioned};
 use proto::{RegionId, Timestamp};
 
 use super::bounds::{Bound, Bounds};
+use super::checks::{self, Check, Checked, Status};
 use super::{Atomic, Evaluated, Verdict};
 use crate::backend::TermEpoch;
 use crate::error::{Error, KeyError, Locked, PessimisticallyLocked, Result, Retryable};
@@ -18,9 +19,11 @@ use crate::mvcc::{MvccReader, Write, WriteKind, encode_key, encode_user_key};
 use crate::pipeline::{Command, Decision, Latched, Outcome, ReadPhase, View, Writer, YieldNow};
 use crate::txn::{KEYS_PER_YIELD, check_write_ts};
 
-/// Operations in the order of their commits.
+/// The members of a group. No two of them have the same id.
 pub(super) struct Group {
-    pub(super) members: Vec<Arc<Atomic>>,
+    /// In the order of their commits.
+    pub(super) operations: Vec<Arc<Atomic>>,
+    pub(super) checks: Vec<Check>,
     pub(super) region: RegionId,
     pub(super) bounds: Arc<Bounds>,
 }
@@ -29,17 +32,17 @@ impl Command for Group {
     const MAY_RELEASE_LOCKS: bool = false;
 
     fn check(&self, limits: &Limits) -> Result<()> {
-        self.members.iter().try_for_each(|atomic| atomic.check(limits))
+        self.operations.iter().try_for_each(|atomic| atomic.check(limits))
     }
 
     fn latches(&self) -> Latched {
-        Latched::Keys(
-            self.members.iter().flat_map(|atomic| atomic.operation.keys()).cloned().collect(),
-        )
+        let of_operations = self.operations.iter().flat_map(|atomic| atomic.operation.keys());
+        let of_checks = self.checks.iter().map(|check| &check.primary);
+        Latched::Keys(of_operations.chain(of_checks).cloned().collect())
     }
 
     fn newest_ts(&self) -> Timestamp {
-        self.members.iter().map(|atomic| atomic.id).max().unwrap_or_default()
+        self.operations.iter().map(|atomic| atomic.id).max().unwrap_or_default()
     }
 }
 
@@ -50,9 +53,16 @@ pub(super) struct Loaded {
     floors: Vec<Loading>,
     /// The number of seeks that a [bound](super::bounds) would have saved.
     seeks: usize,
+    checked: Checked,
 }
 
-type Loading = std::result::Result<Floor, Verdict>;
+/// The verdicts on the members of a group, in their order.
+pub(super) struct Verdicts {
+    pub(super) operations: Vec<Verdict<Evaluated>>,
+    pub(super) checks: Vec<Verdict<Status>>,
+}
+
+type Loading = std::result::Result<Floor, Verdict<Evaluated>>;
 
 /// The timestamps after which an operation must commit.
 #[derive(Clone, Copy)]
@@ -67,8 +77,15 @@ impl ReadPhase for Group {
     type Output = Loaded;
 
     async fn execute(&self, view: &View<'_>) -> Result<Loaded> {
+        let checked = checks::decide(&self.checks, view)?;
         let mut loader = Loader {
             view,
+            newest_rollback: checked
+                .rolled_back
+                .iter()
+                .map(|check| check.id)
+                .max()
+                .unwrap_or_default(),
             reader: MvccReader::new(view.reader),
             size: ResponseSize::new(&view.limits, view.budget),
             state: State::new(),
@@ -78,17 +95,19 @@ impl ReadPhase for Group {
             last_newest: None,
         };
         let mut floors = Vec::new();
-        for atomic in &self.members {
+        for atomic in &self.operations {
             let is_leader = floors.is_empty();
             floors.push(loader.load(atomic, is_leader).await);
         }
-        Ok(Loaded { state: loader.state, floors, seeks: loader.seeks })
+        Ok(Loaded { state: loader.state, floors, seeks: loader.seeks, checked })
     }
 }
 
 /// Checks the keys of a group, and reads their values.
 struct Loader<'a> {
     view: &'a View<'a>,
+    /// The newest rollback record that the group writes. No commit of the group may take its place.
+    newest_rollback: Timestamp,
     reader: MvccReader<'a>,
     size: ResponseSize<'a>,
     state: State,
@@ -106,7 +125,7 @@ impl Loader<'_> {
     async fn load(&mut self, atomic: &Atomic, is_leader: bool) -> Loading {
         let read_keys: BTreeSet<_> = atomic.operation.read_keys().collect();
         let bound = self.usable_bound(atomic.id);
-        let mut floor = Floor { exact: atomic.id, bound: None };
+        let mut floor = Floor { exact: atomic.id.max(self.newest_rollback), bound: None };
         for write in &atomic.operation.writes {
             self.check_write(atomic.id, write)?;
             // A write must commit after the newest record of its key, which would otherwise hide
@@ -234,17 +253,17 @@ impl Loader<'_> {
 }
 
 impl Decision<Group> for Loaded {
-    type Response = Vec<Verdict>;
+    type Response = Verdicts;
 
-    async fn finish(self, group: &Group, writer: &mut Writer<'_>) -> Result<Outcome<Vec<Verdict>>> {
-        let Loaded { state, floors, seeks } = self;
+    async fn finish(self, group: &Group, writer: &mut Writer<'_>) -> Result<Outcome<Verdicts>> {
+        let Loaded { state, floors, seeks, checked } = self;
         let term_epoch = writer.reader.term_epoch();
         group.bounds.on_seeks(group.region, term_epoch, seeks);
-        let members: Vec<_> = group.members.iter().map(Arc::as_ref).zip(floors).collect();
-        let timestamps = fetch_timestamps(&members, writer).await;
+        let members: Vec<_> = group.operations.iter().map(Arc::as_ref).zip(floors).collect();
+        let timestamps = fetch_timestamps(&members, &checked.rolled_back, writer).await;
         let short_value_bytes = writer.limits.short_value_bytes;
-        let mut commits = Commits { state, short_value_bytes, writes: WriteBatch::new() };
-        let mut response = Vec::with_capacity(members.len());
+        let mut commits = Commits { state, short_value_bytes, writes: checked.writes };
+        let mut operations = Vec::with_capacity(members.len());
         // The members are decided in the order of their timestamps, and each member sees the writes
         // of the members before it.
         for ((atomic, loading), issued) in members.into_iter().zip(timestamps) {
@@ -252,8 +271,9 @@ impl Decision<Group> for Loaded {
                 Ok(floor) => commits.decide(group, term_epoch, atomic, floor, issued),
                 Err(verdict) => verdict,
             };
-            response.push(verdict);
+            operations.push(verdict);
         }
+        let response = Verdicts { operations, checks: checked.verdicts };
         Ok(Outcome { writes: commits.writes, response })
     }
 }
@@ -270,6 +290,7 @@ struct Issued {
 /// respond.
 async fn fetch_timestamps(
     members: &[(&Atomic, Loading)],
+    rolled_back: &[Check],
     writer: &Writer<'_>,
 ) -> Vec<Option<Issued>> {
     let may_write =
@@ -278,7 +299,10 @@ async fn fetch_timestamps(
     let Some(oldest_id) = writers.iter().map(|atomic| atomic.id).min() else {
         return vec![None; members.len()];
     };
-    let written: BTreeSet<_> = writers.iter().flat_map(|it| it.operation.written_keys()).collect();
+    let mut written: BTreeSet<_> =
+        writers.iter().flat_map(|it| it.operation.written_keys()).collect();
+    // The other latches are released early, and a delayed request must not run before its rollback record is applied.
+    written.extend(rolled_back.iter().map(|check| &check.primary));
     let is_written = |key: &Bytes| written.contains(key);
     let fetched = writer.commit_timestamps(oldest_id, 2 * writers.len(), is_written).await;
     // A failure is not an error for the group. Zero is not after any floor, so the members that
@@ -313,7 +337,7 @@ impl Commits {
         atomic: &Atomic,
         floor: Floor,
         issued: Option<Issued>,
-    ) -> Verdict {
+    ) -> Verdict<Evaluated> {
         let Some(Issued { commit_ts, next_id }) = issued else {
             // The operation only reads.
             return Verdict::Ended(self.evaluate(atomic, Timestamp::ZERO, Timestamp::ZERO));

@@ -5,13 +5,16 @@
 //!                                    ^------ queue (here) <------ a key is locked ------'
 //! ```
 //!
-//! `bounds` saves a blind write its seek. `docs/internals/atomic.md` explains each rule.
+//! `bounds` saves a blind write its seek, and `checks` lets the status checks after lost responses join the groups.
+//! `docs/internals/atomic.md` explains each rule.
 
 mod arrivals;
 mod bounds;
+mod checks;
 mod command;
 mod groups;
 
+use std::iter::repeat_with;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,9 +26,11 @@ use util::reply::{Abandoned, Reply};
 pub use self::arrivals::Arrivals;
 use self::arrivals::Gathered;
 pub(crate) use self::bounds::Bounds;
+use self::checks::{Check, Status};
 use self::command::Group;
 pub(crate) use self::groups::Groups;
-use self::groups::Member;
+use self::groups::{Member, Target};
+use super::CheckStatus;
 use super::pessimistic::blocking_lock;
 use super::pessimistic::waits::LockWaits;
 use crate::budget::RequestContext;
@@ -60,19 +65,19 @@ pub enum Evaluated {
 }
 
 /// What a group has made of one of its members.
-enum Verdict {
-    Ended(Result<Evaluated>),
+enum Verdict<T> {
+    Ended(Result<T>),
     /// Nothing was written, for a reason that may concern only another member.
     Retry,
 }
 
-impl From<Error> for Verdict {
+impl<T> From<Error> for Verdict<T> {
     fn from(error: Error) -> Self {
         Verdict::Ended(Err(error))
     }
 }
 
-impl Abandoned for Verdict {
+impl<T> Abandoned for Verdict<T> {
     fn abandoned() -> Self {
         Error::from(RegionError::StaleCommand).into()
     }
@@ -96,11 +101,14 @@ impl Atomics<'_> {
         arrivals: Option<&Arrivals>,
     ) -> Result<Evaluated> {
         let atomic = Arc::new(atomic);
-        self.pipeline.admit(&mut self.group(context, vec![Arc::clone(&atomic)])).await?;
+        self.pipeline
+            .admit(&mut self.group(context, vec![Arc::clone(&atomic)], Vec::new()))
+            .await?;
+        let member = |reply| Member::Operation(Arc::clone(&atomic), reply);
         self.bounds.advance(self.pipeline, context.region).await;
         // An operation without writes would wait for the log entry of the others.
         let arrivals = arrivals.filter(|_| !atomic.operation.writes.is_empty());
-        let mut result = self.attempt(context, &atomic, arrivals).await;
+        let mut result = self.attempt(context, &member, arrivals).await;
         let mut ticket = None;
         let mut queued_for: Option<Bytes> = None;
         let mut may_wait = true;
@@ -115,7 +123,7 @@ impl Atomics<'_> {
                 util::mark!("an atomic operation waits for a lock");
                 may_wait = ticket.woken().await?;
             }
-            result = self.attempt(context, &atomic, None).await;
+            result = self.attempt(context, &member, None).await;
         }
         if let Some(key) = queued_for
             && result.is_ok()
@@ -127,16 +135,29 @@ impl Atomics<'_> {
         result
     }
 
-    /// Executes the operation once, in its own group or in that of another one.
-    async fn attempt(
+    /// Executes a status check that rolls a transaction back unless it has committed. Returns `None` if the transaction has a
+    /// lock on the key. Then nothing was written.
+    pub(crate) async fn check(
+        self,
+        context: RequestContext<'_>,
+        check: &mut CheckStatus,
+        arrivals: Option<&Arrivals>,
+    ) -> Result<Status> {
+        self.pipeline.admit(check).await?;
+        let check = Check { id: check.lock_ts, primary: check.primary.clone() };
+        self.attempt(context, &|reply| Member::Check(check.clone(), reply), arrivals).await
+    }
+
+    /// Executes a member once, in its own group or in that of another one.
+    async fn attempt<T: Send>(
         &self,
         context: RequestContext<'_>,
-        atomic: &Arc<Atomic>,
+        member: &impl Fn(Reply<Verdict<T>>) -> Member,
         mut arrivals: Option<&Arrivals>,
-    ) -> Result<Evaluated> {
+    ) -> Result<T> {
         loop {
             let (reply, verdict) = Reply::new();
-            let member = Member { atomic: Arc::clone(atomic), reply };
+            let member = member(reply);
             // Only the first try gathers. After a region error, each member would otherwise lead the same group once more.
             let leader = match arrivals.take() {
                 Some(arrivals) => arrivals.gather(context.region, member).await,
@@ -161,31 +182,62 @@ impl Atomics<'_> {
         own: Member,
         gathered: Gathered,
     ) -> Result<()> {
-        let formed = self.groups.form(&self.pipeline.latches, own, gathered).await?;
+        let formed = self
+            .groups
+            .form(&self.pipeline.latches, Target::of(context.region), own, gathered)
+            .await?;
         let Some((latches, members)) = formed else { return Ok(()) };
-        let (members, replies): (Vec<_>, Vec<_>) =
-            members.into_iter().map(|member| (member.atomic, member.reply)).unzip();
-        match self.pipeline.perform_latched(context, self.group(context, members), latches).await {
-            Ok(verdicts) => respond(replies, verdicts),
+        let mut group = self.group(context, Vec::new(), Vec::new());
+        let mut to_operations = Vec::new();
+        let mut to_checks = Vec::new();
+        for member in members {
+            match member {
+                Member::Operation(atomic, reply) => {
+                    group.operations.push(atomic);
+                    to_operations.push(reply);
+                }
+                Member::Check(check, reply) => {
+                    group.checks.push(check);
+                    to_checks.push(reply);
+                }
+            }
+        }
+        match self.pipeline.perform_latched(context, group, latches).await {
+            Ok(verdicts) => {
+                respond(to_operations, verdicts.operations);
+                respond(to_checks, verdicts.checks);
+            }
             // Dropping the replies tells the others that their outcome is unknown, too.
             Err(error) if error.is_undetermined() => return Err(error),
+            // All members have the same target, so this applies to each of them. If they learned it only by leading a group, a
+            // thousand waiters would form a thousand groups during a transfer.
+            Err(Error::Region(error)) => {
+                respond(to_operations, repeat_with(|| Error::Region(error.clone()).into()));
+                respond(to_checks, repeat_with(|| Error::Region(error.clone()).into()));
+            }
             Err(error) => {
                 // Nothing was written, and the error may concern only one member. So only the
                 // leader fails, and the other members try again.
-                respond(replies, std::iter::repeat_with(|| Verdict::Retry));
+                respond(to_operations, repeat_with(|| Verdict::Retry));
+                respond(to_checks, repeat_with(|| Verdict::Retry));
                 return Err(error);
             }
         }
         Ok(())
     }
 
-    fn group(&self, context: RequestContext<'_>, members: Vec<Arc<Atomic>>) -> Group {
+    fn group(
+        &self,
+        context: RequestContext<'_>,
+        operations: Vec<Arc<Atomic>>,
+        checks: Vec<Check>,
+    ) -> Group {
         let region = RegionId::new(context.region.region_id);
-        Group { members, region, bounds: Arc::clone(self.bounds) }
+        Group { operations, checks, region, bounds: Arc::clone(self.bounds) }
     }
 }
 
-fn respond(replies: Vec<Reply<Verdict>>, verdicts: impl IntoIterator<Item = Verdict>) {
+fn respond<T>(replies: Vec<Reply<Verdict<T>>>, verdicts: impl IntoIterator<Item = Verdict<T>>) {
     for (reply, verdict) in replies.into_iter().zip(verdicts) {
         reply.respond(verdict);
     }
