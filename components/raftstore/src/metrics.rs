@@ -128,7 +128,6 @@ impl RaftMetrics {
         if let Some(admitted) = self.admitted.take() {
             self.propose.observe(now.since(admitted));
         }
-        self.busy.begin(Activity::Syncing, now);
         self.write_began = now;
     }
 

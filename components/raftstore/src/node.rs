@@ -8,6 +8,7 @@
 //!   Router ──────────────────► RaftWorker ───────────► ApplyWorker
 //!   (any thread)               (one thread)  ─────────► RegionWorker
 //!                                   ▲        ─────────► SchedulerWorker
+//!                                   │        ─────────► LogWriter
 //!                                   └───────────────────────┘
 //!                                          completions
 //! ```
@@ -40,6 +41,7 @@ use crate::router::{Inbound, Router};
 use crate::snapshot::SnapManager;
 use crate::state;
 use crate::worker::apply::ApplyWorker;
+use crate::worker::log_write::LogWriter;
 use crate::worker::raft::{RaftWorker, Workers};
 use crate::worker::region::{Readers, RegionWorker};
 use crate::worker::scheduler::SchedulerWorker;
@@ -242,7 +244,6 @@ impl Node {
         let snapshots = Arc::clone(&setup.snapshots);
         let log = setup.log.clone();
         let clock = Arc::clone(&setup.clock);
-        let tick = setup.config.tick.get();
         let builders = setup.config.snapshot_builders();
         let StoreParts { router, apply, region, scheduler, raft } =
             setup.parts_with_metrics(false, registry);
@@ -261,10 +262,13 @@ impl Node {
         worker.campaign_where_alone()?;
         let stop = router.inbox();
         let disk = worker.context.disk.clone();
-        let loop_progress = disk.tracker(Work::RaftLoop).clone();
-        // The standby thread runs the Raft loop while the raft thread is blocked in a slow log write.
-        let (raft, standby) = raft_loop::spawn(worker, clock, tick, loop_progress, alarm)?;
-        let mut workers = vec![standby, apply_worker, region_worker, scan_worker, scheduler_worker];
+        // Only one write is in flight at a time.
+        let (log_writes, log_worker) = Worker::spawn("raft-log", 1, alarm, LogWriter)?;
+        let raft = Thread::spawn_fallible("raft", alarm, move || {
+            raft_loop::run(worker, &log_writes, &*clock)
+        })?;
+        let mut workers =
+            vec![log_worker, apply_worker, region_worker, scan_worker, scheduler_worker];
         workers.extend(build_workers);
         Ok(Node { router, stop, raft, workers, disk, engines, snapshots, log })
     }

@@ -1,13 +1,13 @@
 //! A write of the Raft log.
 //!
-//! The raft worker does not wait for the disk. The raft loop takes a [`LogWrite`] and executes it, and may run further
+//! The raft worker does not wait for the disk. The raft loop passes each [`LogWrite`] to the [`LogWriter`], and runs further
 //! iterations meanwhile. [`unpersisted`](crate::unpersisted) keeps what must wait for the write.
 
 use std::sync::Arc;
 
 use engine::{Durability, Engine, WriteBatch};
 use util::disk::{DiskMonitor, Work};
-use util::worker::Tasks;
+use util::worker::{Runner, Tasks};
 
 use crate::context::Context;
 use crate::error::Result;
@@ -49,5 +49,29 @@ impl LogWrite {
         let written = self.engine.write(&self.batch, Durability::Synced);
         self.disk.tracker(Work::Log).advance();
         Ok(written?)
+    }
+}
+
+impl Drop for LogWrite {
+    fn drop(&mut self) {
+        // Without a report, the raft thread would wait for this write for ever.
+        if std::thread::panicking() {
+            drop(
+                self.completions
+                    .try_send(Completion::Failed("the write of the log has panicked".into())),
+            );
+        }
+    }
+}
+
+/// Executes the writes in a thread of its own.
+pub(crate) struct LogWriter;
+
+impl Runner for LogWriter {
+    type Task = LogWrite;
+
+    fn run(&mut self, write: LogWrite) {
+        // The write has reported an error to the raft thread, which stops the store.
+        drop(write.execute());
     }
 }
