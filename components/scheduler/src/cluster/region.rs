@@ -19,7 +19,7 @@ const RATE_MAX: u32 = 1 << 22;
 const MEASURING_TIME: Duration = Duration::from_secs(20);
 
 /// A store samples only some of its operations, so it can miss a region with a light load for minutes.
-const IDLE_AFTER: Duration = Duration::from_mins(5);
+pub(crate) const IDLE_AFTER: Duration = Duration::from_mins(5);
 
 /// A region, its leader and the state of its peers. It is never changed, only replaced.
 #[derive(Clone, Debug, PartialEq)]
@@ -44,10 +44,11 @@ pub struct RegionInfo {
     pub rates: Option<RegionRates>,
     /// When a heartbeat has last shown any load.
     pub last_used: Option<Instant>,
+    /// When the region was last hot, or the region of which it was a part.
+    pub last_hot: Option<Instant>,
     /// When the leadership has last moved to another store.
     pub leader_moved: Option<Instant>,
-    /// The time of the first heartbeat, of the last split, of the last attempt to merge the region into another, or of the
-    /// last heartbeat at which it was hot.
+    /// The time of the first heartbeat, of the last split, or of the last attempt to merge the region into another.
     pub stable_since: Option<Instant>,
     /// The number of merges that the region has rolled back since its range last changed.
     pub failed_merges: u32,
@@ -79,6 +80,7 @@ impl RegionInfo {
             // Any request would wake the region, and the rates from before it fell asleep would stay for minutes.
             rates: if heartbeat.is_asleep { Some(RegionRates::default()) } else { heartbeat.rates },
             last_used: None,
+            last_hot: None,
             leader_moved: None,
             stable_since: None,
             failed_merges: 0,
@@ -107,6 +109,11 @@ impl RegionInfo {
     /// Returns whether the region has had no load for minutes.
     pub fn is_idle(&self, now: Instant) -> bool {
         self.leader_work() == 0 && self.last_used.is_none_or(|used| now.since(used) >= IDLE_AFTER)
+    }
+
+    /// Returns whether the region was hot at some time in this period before now.
+    pub fn was_hot_within(&self, period: Duration, now: Instant) -> bool {
+        self.last_hot.is_some_and(|hot| now.since(hot) < period)
     }
 
     /// Returns whether the leader's store has not measured the region's load yet.

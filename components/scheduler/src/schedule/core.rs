@@ -20,7 +20,7 @@ use crate::schedule::config::Config;
 use crate::schedule::controller::{Command, Controller};
 use crate::schedule::coordinator::{Coordinator, TickContext};
 use crate::schedule::operator::{Kind, Operator};
-use crate::schedule::{Context, merge_checker};
+use crate::schedule::{Context, merge_checker, workload};
 use crate::time::id::Ids;
 
 /// The cluster state, the operators, and the schedulers in PD's sense, such as balance-region.
@@ -98,7 +98,8 @@ impl Core {
         if let Some(known) = self.cluster.regions.get(region.id()) {
             region.smooth_rates(known, now);
         }
-        let stable_since = merge_checker::stable_since(&self.cluster, &region, &self.config);
+        region.last_hot = workload::last_hot(&self.cluster, &region, &self.config, now);
+        let stable_since = merge_checker::stable_since(&self.cluster, &region);
         region.stable_since = stable_since.or(Some(now));
         region.failed_merges = merge_checker::failed_merges(&self.cluster, &region);
         let reported = self.cluster.region_heartbeat(region)?;

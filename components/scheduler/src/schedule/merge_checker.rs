@@ -21,29 +21,16 @@ use proto::StoreId;
 use proto::region::ends_within;
 use util::clock::Instant;
 
-use super::config::Config;
 use super::operator::{Kind, Operator, Step};
-use super::workload::is_heavy;
 use super::{ClusterView, Context};
 use crate::cluster::Cluster;
 use crate::cluster::region::RegionInfo;
-use crate::cluster::stores::Store;
 
 /// The pause after the first rollback of a merge, unless `split-merge-interval` is longer.
 const BACKOFF_MIN: Duration = Duration::from_secs(30);
 
 /// How often further rollbacks double the pause.
 const BACKOFF_DOUBLINGS_MAX: u32 = 8;
-
-/// A region is hot if it is heavy for a warm store. Two other regions are together far from being split again.
-fn is_hot(cluster: &Cluster, region: &RegionInfo, config: &Config) -> bool {
-    let is_hot_on = |store: &Store| {
-        let work = region.work_on(store.id(), region.leader_store());
-        let is_warm = store.cpu().is_some_and(|cpu| config.is_warm(cpu.percent));
-        is_warm && is_heavy(work, store.load.work)
-    };
-    region.stores().filter_map(|id| cluster.stores.get(id)).any(is_hot_on)
-}
 
 /// Returns the [`RegionInfo::failed_merges`] of a reported region.
 pub fn failed_merges(cluster: &Cluster, region: &RegionInfo) -> u32 {
@@ -69,10 +56,7 @@ fn backoff(region: &RegionInfo) -> Duration {
 
 /// Returns the known [`RegionInfo::stable_since`] of a reported region, or `None` if its pause begins now. The target
 /// of a merge may merge again immediately.
-pub fn stable_since(cluster: &Cluster, region: &RegionInfo, config: &Config) -> Option<Instant> {
-    if is_hot(cluster, region, config) {
-        return None;
-    }
+pub fn stable_since(cluster: &Cluster, region: &RegionInfo) -> Option<Instant> {
     let known = cluster.regions.get(region.id())?;
     let has_grown = !ends_within(&region.meta.end_key, &known.meta.end_key);
     // If the version has changed and the region has not grown, it has split, or has taken part in an attempt to merge.
@@ -92,6 +76,7 @@ impl Context<'_> {
             let pause = self.config.split_merge_interval.get().max(backoff(region));
             source.size.saturating_add(target.size) < region.split_size / 2
                 && region.stable_since.is_some_and(|since| now.since(since) >= pause)
+                && !region.was_hot_within(pause, now)
                 && region.rates.is_some()
                 && region.is_healthy()
                 && self.operators.get(region.id()).is_none()

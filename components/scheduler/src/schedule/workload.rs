@@ -10,15 +10,21 @@
 //!   above 1.15    a hot store gives load away (balance_load.rs)
 //!   above 1.05    a warm store accepts only idle regions for their size, or for its number of leaders
 //! ```
+//!
+//! When a load pauses, its rates and the CPU times fall to zero, and would allow any move. So the scheduler remembers when each
+//! region was last hot, and leaves it where the load has put it.
 
 use std::collections::BTreeMap;
 
 use proto::StoreId;
+use util::clock::Instant;
 
 use super::Context;
+use super::config::Config;
 use super::filter::StoreRole;
-use crate::cluster::region::RegionInfo;
-use crate::cluster::stores::CpuReading;
+use crate::cluster::Cluster;
+use crate::cluster::region::{IDLE_AFTER, RegionInfo};
+use crate::cluster::stores::{CpuReading, Store};
 
 /// The thresholds, in percent of the mean level. Their gap is greater than the error of the stores' samples.
 const OVERLOADED_PERCENT: u64 = 115;
@@ -65,6 +71,31 @@ impl Workload {
 /// Returns whether a region's `work` is a noticeable part of a store's.
 pub(super) fn is_heavy(work: u64, work_of_store: u64) -> bool {
     work > work_of_store / HEAVY_PARTS
+}
+
+/// A region is hot if it is heavy for a warm store. Two other regions are together far from being split again.
+fn is_hot(cluster: &Cluster, region: &RegionInfo, config: &Config) -> bool {
+    let is_hot_on = |store: &Store| {
+        let work = region.work_on(store.id(), region.leader_store());
+        let is_warm = store.cpu().is_some_and(|cpu| config.is_warm(cpu.percent));
+        is_warm && is_heavy(work, store.load.work)
+    };
+    region.stores().filter_map(|id| cluster.stores.get(id)).any(is_hot_on)
+}
+
+/// Returns the [`RegionInfo::last_hot`] of a reported region.
+pub(super) fn last_hot(
+    cluster: &Cluster,
+    region: &RegionInfo,
+    config: &Config,
+    now: Instant,
+) -> Option<Instant> {
+    if is_hot(cluster, region, config) {
+        return Some(now);
+    }
+    // The keys of a new region are still known as those of its parent, or else they follow what is left of the parent.
+    let start = &region.meta.start_key;
+    cluster.regions.at(start).or_else(|| cluster.regions.before(start))?.last_hot
 }
 
 fn level(work: u64, millicores: u64) -> u64 {
@@ -139,7 +170,7 @@ impl Context<'_> {
             return true;
         }
         let work = region.leader_work() - region.follower_work();
-        region.leader_store().is_none_or(|from| self.accepts(to, work, from))
+        region.leader_store().is_none_or(|from| self.accepts(to, region, work, from))
     }
 
     /// Returns whether the load allows a move of a peer for the sake of the amounts of data.
@@ -148,23 +179,30 @@ impl Context<'_> {
             return true;
         }
         if region.leader_store() != Some(from) {
-            return self.accepts(to, region.follower_work(), from);
+            return self.accepts(to, region, region.follower_work(), from);
         }
         match self.view.heir(region) {
             Some(heir) => {
-                self.accepts(to, region.follower_work(), from)
+                self.accepts(to, region, region.follower_work(), from)
                     && self.load_allows_transfer(region, heir)
             }
-            None => self.accepts(to, region.leader_work(), from),
+            None => self.accepts(to, region, region.leader_work(), from),
         }
     }
 
     /// Returns whether a store can take a region without having to give load away afterwards.
-    fn accepts(&self, to: StoreId, work: u64, from: StoreId) -> bool {
+    fn accepts(&self, to: StoreId, region: &RegionInfo, work: u64, from: StoreId) -> bool {
+        let memory = self.config.split_merge_interval.get().min(IDLE_AFTER);
+        let was_hot = region.was_hot_within(memory, self.view.now);
+        if was_hot && !is_hot(self.view.cluster, region, self.config) {
+            // Its load may only be pausing, and the present figures say nothing about where that load fits.
+            return false;
+        }
         let all = self.workloads();
-        let (Some(source), Some(target)) = (all.get(from), all.get(to)) else { return true };
+        let (Some(source), Some(target)) = (all.get(from), all.get(to)) else { return !was_hot };
         let after = target.plus(work);
-        if !self.config.is_warm(all.expected_percent(after)) {
+        // The stores notice a pause one after the other, so a cool target is no reason to move a hot region.
+        if !was_hot && !self.config.is_warm(all.expected_percent(after)) {
             return true;
         }
         if is_heavy(work, target.work) {

@@ -86,6 +86,7 @@ fn other_leaders_leave_the_store_of_a_hot_key_and_stay_away() {
     assert!(fixture.balance_leader().is_none(), "the leaders must not return for their number");
 
     report_cpu(&mut fixture, 1, Some(5));
+    fixture.pass(Duration::from_mins(5));
     assert_transfers(fixture.balance_leader(), 2, 1);
 }
 
@@ -100,7 +101,31 @@ fn a_follower_moves_for_its_writes_and_does_not_return_for_its_size() {
     fixture.set_regions(1, 0);
     assert!(fixture.balance_region().is_none());
     report_cpu(&mut fixture, 1, Some(5));
+    fixture.pass(Duration::from_mins(5));
     assert!(fixture.balance_region().is_some());
+}
+
+#[test]
+fn a_hot_region_stays_where_it_is_while_its_load_pauses() {
+    let light = (&[2, 1][..], reads(1000));
+    let mut fixture = cluster(&[90, 90], &[(&[1, 2], reads(4000)), light, light, light, light]);
+    let report_all = |fixture: &mut Fixture, change: fn(&mut RegionInfo)| {
+        (1..=5).for_each(|id| report(fixture, id, change));
+    };
+    report_all(&mut fixture, |_| ());
+    assert!(fixture.balance_leader().is_none());
+
+    report_all(&mut fixture, |region| {
+        region.is_hibernated = true;
+        region.rates = Some(reads(0));
+    });
+    for store in [1, 2, 1, 2] {
+        report_cpu(&mut fixture, store, Some(0));
+    }
+    fixture.pass(Duration::from_mins(4));
+    assert!(fixture.balance_leader().is_none());
+    fixture.pass(Duration::from_mins(1));
+    assert_transfers(fixture.balance_leader(), 2, 1);
 }
 
 #[test]

@@ -5,6 +5,7 @@
 //!
 //! - **Rest:** the operators end, and none follows for longer than the pause before a merge.
 //! - **Balance:** the busiest store then has at most a quarter more load than in the best possible placement.
+//! - **Pauses:** while the load pauses for a few minutes, no region that had a heavy load moves.
 //! - **No useless work:** a load that no split can divide causes no split, and no move of a replica.
 //! - **Zones:** each region still has its replicas in three zones.
 
@@ -50,6 +51,9 @@ const LIMIT_SECONDS: u64 = 6 * 3600;
 const FILL_SECONDS: u64 = 60;
 const FILLS: u64 = 10;
 
+/// The longest pause of the load.
+const PAUSE_SECONDS_MAX: u64 = 240;
+
 const SPLIT_MIB: u64 = 256;
 
 const OPERATORS_SHOWN: usize = 10;
@@ -92,6 +96,7 @@ pub fn play(seed: u64, stores_max: u64) -> Result<Outcome, String> {
             outcome = simulation.adapt()?;
         }
     }
+    simulation.pause().map_err(|violation| format!("{violation}: {outcome}"))?;
     Ok(outcome)
 }
 
@@ -213,6 +218,42 @@ impl Simulation {
             return Ok(outcome);
         };
         Err(format!("{violation}: {outcome}\n{}", self.describe()))
+    }
+
+    /// Stops the load of a cluster that is at rest, and checks that the regions stay on which it depends.
+    fn pause(&mut self) -> Result<(), String> {
+        // Such a region is heavy for its leader in every sample.
+        let is_heavy = |region: &RegionInfo| {
+            let leader = region.leader_store().expect("every region has a leader");
+            let of_store = self.cluster.core.cluster.regions.load(leader).work;
+            let is_busy =
+                self.cluster.stores[&leader.get()].cpu.is_some_and(|cpu| cpu.percent >= 50);
+            is_busy && region.leader_work() > of_store / 16
+        };
+        let regions = self.cluster.core.cluster.regions.iter();
+        let heavy: Vec<RegionId> = regions.filter(|it| is_heavy(it)).map(|it| it.id()).collect();
+
+        // The regions hibernate before their stores report that they are idle.
+        let regions = self.cluster.core.cluster.regions.iter();
+        for region in regions.map(|region| RegionInfo::clone(region)).collect::<Vec<_>>() {
+            self.cluster.report(RegionInfo {
+                is_hibernated: true,
+                rates: Some(RegionRates::default()),
+                ..region
+            });
+        }
+        for cpu in self.cluster.stores.values_mut().filter_map(|store| store.cpu.as_mut()) {
+            cpu.percent = 2;
+        }
+        let seconds = self.cluster.rng.range(PERIOD..PAUSE_SECONDS_MAX);
+        for _ in 0..seconds * TICKS_PER_SECOND {
+            self.cluster.step();
+            let mut operators = self.cluster.core.controller.iter();
+            if let Some(operator) = operators.find(|it| heavy.contains(&it.region)) {
+                return Err(format!("a pause of the load causes {operator}"));
+            }
+        }
+        Ok(())
     }
 
     fn remember_operators(&mut self, second: u64) {
