@@ -246,6 +246,7 @@ fn run_until(
     );
     let service =
         service.with_disk(disk).with_cores(cores).with_slow_threshold(config.slow_threshold.get());
+    service.report_timeouts(&status.diagnostics);
     let reflection = config.reflection;
     let security = security.clone();
     let settings = about.settings.clone();

@@ -70,7 +70,8 @@ impl NodeStatus {
         let bytes = registry.gauge("calls_held", Unit::Bytes, "Bytes of requests in progress");
         let limits = LimitMetrics::new(registry);
         let backend = OnceLock::new();
-        let problems = [&[ProblemKind::ReplicasDamaged][..], &health::fitness::PROBLEMS].concat();
+        let own = [ProblemKind::ReplicasDamaged, ProblemKind::RequestsTimeOut];
+        let problems = [&own[..], &health::fitness::PROBLEMS].concat();
         let diagnostics = Diagnostics::new(Arc::new(SystemClock), &problems, registry);
         diagnostics.watch_certificate(security.clone());
         NodeStatus {

@@ -168,6 +168,10 @@ pub(crate) fn reported(cluster: &Cluster, kind: ProblemKind) -> Option<Assessmen
             "Most clocks were wrong once, and keys with a TTL may have expired early; see docs/operate/alarms.md.",
             "",
         ),
+        ProblemKind::RequestsTimeOut => (
+            "Clients get errors, and some writes have an unknown outcome.",
+            "Its log says where these slow requests wait. Reduce the load on their keys, or add a store.",
+        ),
         ProblemKind::RestartLoop => ("It may stop again.", "Its log says why."),
         ProblemKind::CertificateExpires => (
             "No connection works without it.",

@@ -28,6 +28,9 @@ pub fn problem(kind: ProblemKind, text: impl Into<String>) -> ServerProblem {
     ServerProblem { kind: kind.into(), text: text.into(), peer: String::new() }
 }
 
+/// Returns a problem that exists at this time.
+type Watch = Box<dyn Fn(Instant) -> Option<ServerProblem> + Send>;
+
 /// The health of this process. Clones share it.
 #[derive(Clone)]
 pub struct Diagnostics(Arc<Shared>);
@@ -37,7 +40,7 @@ struct Shared {
     started: Instant,
     incarnation: u64,
     source: Mutex<Source>,
-    certificates: Mutex<Vec<Security>>,
+    watches: Mutex<Vec<Watch>>,
     /// The file `STARTS`, and the number that it had before this start.
     crashes: OnceLock<(PathBuf, u32)>,
     gauges: Vec<(ProblemKind, Gauge)>,
@@ -55,7 +58,7 @@ impl Diagnostics {
             incarnation: clock.seed(),
             clock,
             source: Mutex::new(Arc::new(ServerInfoResponse::default)),
-            certificates: Mutex::default(),
+            watches: Mutex::default(),
             crashes: OnceLock::new(),
             gauges: kinds.iter().chain([&ProblemKind::RestartLoop]).map(gauge).collect(),
         }))
@@ -78,7 +81,15 @@ impl Diagnostics {
 
     /// Reports when this certificate is about to expire.
     pub fn watch_certificate(&self, security: Security) {
-        self.0.certificates.lock().push(security);
+        self.watch(move |_| {
+            let text = format!("needs a new certificate: {}", security.expiry()?.warning()?);
+            Some(problem(ProblemKind::CertificateExpires, text))
+        });
+    }
+
+    /// Reports the problem that `find` returns, whichever source is set.
+    pub fn watch(&self, find: impl Fn(Instant) -> Option<ServerProblem> + Send + 'static) {
+        self.0.watches.lock().push(Box::new(find));
     }
 
     /// Counts this start in the data directory. The returned future resets the count once the process has lasted.
@@ -104,7 +115,7 @@ impl Diagnostics {
 
     /// Returns what this process knows about itself.
     pub fn info(&self) -> ServerInfoResponse {
-        let Shared { clock, started, incarnation, source, certificates, crashes, .. } = &*self.0;
+        let Shared { clock, started, incarnation, source, watches, crashes, .. } = &*self.0;
         let source = Arc::clone(&source.lock());
         let mut info = source();
         if let Some((_, crashes @ CRASHES_MIN..)) = crashes.get()
@@ -113,11 +124,7 @@ impl Diagnostics {
             let text = format!("has crashed soon after each of its last {crashes} starts");
             info.problems.push(problem(ProblemKind::RestartLoop, text));
         }
-        let expiring = certificates.lock().iter().find_map(|it| it.expiry()?.warning());
-        if let Some(warning) = expiring {
-            let text = format!("needs a new certificate: {warning}");
-            info.problems.push(problem(ProblemKind::CertificateExpires, text));
-        }
+        info.problems.extend(watches.lock().iter().filter_map(|find| find(clock.now())));
         let wall_ms = u64::try_from(clock.wall().as_millis()).unwrap_or(u64::MAX);
         let version = env!("CARGO_PKG_VERSION").to_owned();
         ServerInfoResponse { wall_ms, incarnation: *incarnation, version, ..info }

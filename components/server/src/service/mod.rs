@@ -36,6 +36,7 @@ mod split;
 mod store;
 mod table;
 mod tikv;
+mod timeouts;
 mod txn;
 mod unsupported;
 mod watch;
@@ -72,6 +73,7 @@ pub(crate) use self::read_pool::BlockingPool;
 use self::slow::Timed;
 pub use self::store::StoreHandle;
 use self::table::{RequestMetrics, RpcRequest};
+use self::timeouts::Timeouts;
 use self::write_queue::{Admitted, WriteQueue};
 
 /// The state that all handlers share.
@@ -86,6 +88,7 @@ pub struct Service {
     metrics: RequestMetrics,
     limiter: Arc<Limiter>,
     write_queue: Arc<WriteQueue>,
+    timeouts: Arc<Timeouts>,
     last_lock_scan: LastLockScan,
     /// Zero disables the log of slow requests.
     slow_threshold: Duration,
@@ -123,6 +126,7 @@ impl Service {
             metrics,
             limiter,
             write_queue: Arc::default(),
+            timeouts: Arc::default(),
             last_lock_scan,
             slow_threshold: Duration::ZERO,
             dialect: Dialect::Generic,
@@ -153,6 +157,12 @@ impl Service {
     /// Lets the service log the requests that take at least this long.
     pub(crate) fn with_slow_threshold(self, slow_threshold: Duration) -> Self {
         Service { slow_threshold, ..self }
+    }
+
+    /// Makes the store report a region whose requests keep timing out.
+    pub(crate) fn report_timeouts(&self, diagnostics: &server_common::Diagnostics) {
+        let timeouts = Arc::clone(&self.timeouts);
+        diagnostics.watch(move |now| timeouts.problem(now));
     }
 
     /// Lets the service reject new data while a disk is almost full.

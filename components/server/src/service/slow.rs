@@ -8,6 +8,7 @@ use proto::calls::Effect;
 use slog::{KV, Record, Serializer, warn};
 use storage::{RequestPhase, Stopwatch};
 use tonic::Extensions;
+use util::clock::{Clock as _, SystemClock};
 
 use super::Service;
 use super::table::RpcRequest;
@@ -57,12 +58,16 @@ impl<'a> Timed<'a> {
 
 impl Drop for Timed<'_> {
     fn drop(&mut self) {
+        if self.effect == Effect::Wait {
+            return;
+        }
         if !self.is_finished {
             self.stopwatch.lap();
+            self.service.timeouts.record(self.region, self.elapsed(), SystemClock.now());
         }
         let Service { slow_threshold, metrics, .. } = self.service;
         let is_slow = !slow_threshold.is_zero() && self.elapsed() >= *slow_threshold;
-        if !is_slow || self.effect == Effect::Wait {
+        if !is_slow {
             return;
         }
         metrics.slow.inc();

@@ -52,7 +52,7 @@ pub struct Problem {
 type Check = fn(&Cluster, &[StoreId]) -> Option<Assessment>;
 
 /// The kinds of problems, the most urgent first.
-const CHECKS: [(&str, Check); 29] = [
+const CHECKS: [(&str, Check); 30] = [
     ("no-scheduler", no_scheduler),
     ("no-timestamps", no_timestamps),
     ("no-store", no_store),
@@ -76,6 +76,7 @@ const CHECKS: [(&str, Check); 29] = [
     ("stores-unverified", unverified_stores),
     ("elections", elections),
     ("disks-full", full_disks),
+    ("requests-time-out", |cluster, _| reported(cluster, ProblemKind::RequestsTimeOut)),
     ("replicas-lagging", lagging_replicas),
     ("replicas-missing", few_replicas),
     ("gc-stuck", stuck_gc),

@@ -1,0 +1,81 @@
+//! Notices a region whose requests keep timing out.
+//!
+//! The probes of `status` show that the replicas of a region work. They do not show that clients are served, because a probe
+//! does not wait in the queue of a hot key.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use proto::tinykvext::{ProblemKind, ServerProblem};
+use server_common::problem;
+use util::clock::Instant;
+
+/// A client that gives up sooner is impatient, which says nothing about the region.
+const PATIENCE_MIN: Duration = Duration::from_secs(2);
+
+/// A series of timeouts ends after this time without another one.
+const GAP_MAX: Duration = Duration::from_secs(15);
+
+/// A series is a problem once it has lasted this long. A failover or a burst causes a shorter one.
+const DURATION_MIN: Duration = Duration::from_secs(30);
+
+/// Limits the memory, because a client can name any region.
+const REGIONS_MAX: usize = 1024;
+
+/// The current series of timeouts of each region.
+#[derive(Default)]
+pub(crate) struct Timeouts(Mutex<BTreeMap<u64, Series>>);
+
+struct Series {
+    first: Instant,
+    last: Instant,
+}
+
+impl Timeouts {
+    /// Records a request whose client has stopped waiting for it after this time.
+    pub(super) fn record(&self, region: u64, waited: Duration, now: Instant) {
+        if waited < PATIENCE_MIN {
+            return;
+        }
+        let mut regions = self.0.lock();
+        regions.retain(|_, series| now.since(series.last) < GAP_MAX);
+        if regions.len() < REGIONS_MAX || regions.contains_key(&region) {
+            regions.entry(region).or_insert(Series { first: now, last: now }).last = now;
+        }
+    }
+
+    /// Names a region whose requests have been timing out for long, if there is one.
+    pub(crate) fn problem(&self, now: Instant) -> Option<ServerProblem> {
+        let regions = self.0.lock();
+        let (region, series) = regions.iter().find(|(_, series)| {
+            now.since(series.last) < GAP_MAX && series.last.since(series.first) >= DURATION_MIN
+        })?;
+        let seconds = now.since(series.first).as_secs();
+        let text = format!("has let requests to region {region} time out for {seconds} s");
+        Some(problem(ProblemKind::RequestsTimeOut, text))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_long_series_of_timeouts_in_one_region_is_a_problem() {
+        let timeouts = Timeouts::default();
+        let at = |seconds| Instant::default() + Duration::from_secs(seconds);
+        for second in (0..=60).step_by(10) {
+            timeouts.record(1, Duration::from_millis(100), at(second));
+            timeouts.record(2 + second % 20, Duration::from_secs(5), at(second));
+            assert_eq!(timeouts.problem(at(second)), None, "impatient clients, and gaps");
+        }
+        for second in [100, 110, 120, 130] {
+            assert_eq!(timeouts.problem(at(second)), None);
+            timeouts.record(7, Duration::from_secs(5), at(second));
+        }
+        let text = timeouts.problem(at(140)).unwrap().text;
+        assert_eq!(text, "has let requests to region 7 time out for 40 s");
+        assert_eq!(timeouts.problem(at(145)), None);
+    }
+}
