@@ -120,6 +120,10 @@ pub struct Options {
     )]
     pub workloads: Vec<Workload>,
 
+    /// Number of threads for the clients. Each has its own connections. One thread sends up to about 100,000 operations/s.
+    #[arg(long, value_name = "NUMBER", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=256))]
+    pub threads: u16,
+
     /// Run the operations in transactions, instead of on raw keys.
     #[arg(long)]
     pub transactions: bool,

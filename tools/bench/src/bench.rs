@@ -70,6 +70,7 @@ pub enum BenchError {
 struct NamedSystem {
     name: String,
     system: System,
+    is_batched: bool,
     /// The index of its servers in [`Bench::deployments`].
     deployment: usize,
 }
@@ -132,7 +133,7 @@ impl Bench<'_> {
         }
         for peer in &self.options.peers {
             let (name, started) = match peer {
-                Peer::Etcd => ("etcd", Started::etcd(&self.options.debian)),
+                Peer::Etcd => ("etcd", Started::etcd(&self.options.debian, &[])),
                 Peer::Bare => ("bare", Started::bare(self.options.value_bytes)),
             };
             match started {
@@ -151,26 +152,34 @@ impl Bench<'_> {
         started: Started,
     ) -> Result<(), BenchError> {
         let is_tinykv = matches!(system, System::TinyKv(_));
-        let Started { address, security, about, .. } = &started;
-        self.register(name.to_owned(), system, about)?;
+        self.register(name.to_owned(), system, false, &started.about)?;
         if self.options.batched && is_tinykv {
-            let transactions = self.options.transactions;
-            let batched =
-                TinyKv::connect(address, security, &self.values, transactions, true).await?;
+            let batched = self.connect_batched(&started).await?;
             let about = "the same cluster with batched requests";
-            self.register(format!("{name} batched"), System::TinyKv(batched), about)?;
+            self.register(format!("{name} batched"), batched, true, about)?;
         }
         self.deployments.push(Deployment { started, has_keys: false, has_bank: false });
         Ok(())
     }
 
     /// Registers a system of the deployment that is added next.
-    fn register(&mut self, name: String, system: System, about: &str) -> Result<(), BenchError> {
+    fn register(
+        &mut self,
+        name: String,
+        system: System,
+        is_batched: bool,
+        about: &str,
+    ) -> Result<(), BenchError> {
         if self.systems.iter().any(|system| system.name == name) {
             return Err(BenchError::DuplicateName(name));
         }
         self.results.systems.push((name.clone(), about.to_owned()));
-        self.systems.push(NamedSystem { name, system, deployment: self.deployments.len() });
+        self.systems.push(NamedSystem {
+            name,
+            system,
+            is_batched,
+            deployment: self.deployments.len(),
+        });
         Ok(())
     }
 
@@ -182,6 +191,14 @@ impl Bench<'_> {
     async fn connect(&self, started: &Started) -> Result<System, ConnectError> {
         let Started { address, security, .. } = started;
         System::connect(address, security, &self.values, self.options.transactions).await
+    }
+
+    async fn connect_batched(&self, started: &Started) -> Result<System, ConnectError> {
+        let Started { address, security, .. } = started;
+        let transactions = self.options.transactions;
+        Ok(System::TinyKv(
+            TinyKv::connect(address, security, &self.values, transactions, true).await?,
+        ))
     }
 
     /// Adds a system that was just started, as soon as it serves.
@@ -232,7 +249,7 @@ impl Bench<'_> {
     /// Writes the keys that a workload needs, unless they exist.
     async fn prepare(&mut self, index: usize, workload: Workload) -> Result<(), BenchError> {
         let Options { keys, seed, .. } = *self.options;
-        let NamedSystem { name, system, deployment } = &self.systems[index];
+        let NamedSystem { name, system, deployment, .. } = &self.systems[index];
         let deployment = &mut self.deployments[*deployment];
         let failed = |error: FillError| BenchError::Fill(name.clone(), error);
         if workload.needs_keys() && !deployment.has_keys {
@@ -257,12 +274,23 @@ impl Bench<'_> {
         round: u32,
     ) -> Result<(), BenchError> {
         let options = self.options;
-        let NamedSystem { name, system, deployment } = &self.systems[index];
+        let NamedSystem { name, system, is_batched, deployment } = &self.systems[index];
         let scan_rows = options.scan_rows as usize;
         let generator = Generator::new(workload, options.distribution, options.keys, scan_rows);
+        // A single task serves each connection, here and in the server, so further threads need further connections.
+        let started = &self.deployments[*deployment].started;
+        let mut connections = vec![system.clone()];
+        for _ in 1..options.threads {
+            let connection = if *is_batched {
+                self.connect_batched(started).await
+            } else {
+                self.connect(started).await
+            };
+            connections.push(connection?);
+        }
         let mut sessions = Vec::new();
-        for _ in 0..clients {
-            sessions.push(system.session().await?);
+        for (_, connection) in (0..clients).zip(connections.iter().cycle()) {
+            sessions.push(connection.session().await?);
         }
         let seed = options.seed.wrapping_mul(1_000_003).wrapping_add(u64::from(round));
         let warm_up = options.warm_up;

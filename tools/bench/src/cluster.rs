@@ -208,7 +208,7 @@ impl<'a> Cluster<'a> {
     }
 }
 
-fn wrap(command: Command, wrapper: &[String]) -> Command {
+pub(crate) fn wrap(command: Command, wrapper: &[String]) -> Command {
     if wrapper.is_empty() {
         return command;
     }

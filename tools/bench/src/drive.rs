@@ -1,4 +1,4 @@
-//! Runs many clients, all in one thread, so that they use at most one core.
+//! Runs many clients, each as a task.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -8,7 +8,7 @@
 //!
 //! # Guarantees
 //!
-//! - **All systems have the same load**: the same keys, values and clients, from the same thread. Only the messages
+//! - **All systems have the same load**: the same keys, values and clients, from the same threads. Only the messages
 //!   differ.
 //! - **A stall is charged to every operation that it delays**, if operations start at a fixed rate: `pace.rs`.
 //! - **The results contain the tail** of the latencies: p99.99 and the maximum (`latency.rs`).
@@ -29,11 +29,6 @@
 //! ```
 //!
 //! The public modules are for `tests/benches/scenarios`, which runs the same loads while it injects faults.
-//!
-//! # Left out
-//!
-//! More than one thread, and therefore more than about a hundred thousand operations per second. Run the tool twice at
-//! the same time for a higher load.
 
 #![expect(
     missing_docs,
@@ -70,6 +65,7 @@ use std::sync::Arc;
 
 use clap::{CommandFactory as _, Parser as _};
 use server_common::Signals;
+use tokio::runtime::Builder;
 use util::clock::{Clock, SystemClock};
 
 use crate::arguments::{Command, CommandLine, Options};
@@ -83,8 +79,12 @@ pub fn main() -> ExitCode {
         return status;
     }
     let line = CommandLine::parse();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let result = match runtime {
+    // A runtime for one thread needs less CPU time for an operation, which counts if the servers are on the same machine.
+    let mut runtime = match line.options.threads {
+        1 => Builder::new_current_thread(),
+        _ => Builder::new_multi_thread(),
+    };
+    let result = match runtime.worker_threads(line.options.threads.into()).enable_all().build() {
         Ok(runtime) => runtime.block_on(run(line)),
         Err(error) => Err(error.into()),
     };

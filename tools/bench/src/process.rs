@@ -8,6 +8,7 @@ use launcher::{Process, reserve_address};
 use security::Security;
 use tempfile::TempDir;
 
+use crate::cluster::wrap;
 use crate::usage;
 
 /// Number of etcd's members.
@@ -52,7 +53,7 @@ impl Started {
     }
 
     /// Starts Debian's etcd with three members. Each member syncs its own log.
-    pub fn etcd(debian: &Path) -> Result<Self, StartError> {
+    pub fn etcd(debian: &Path, wrapper: &[String]) -> Result<Self, StartError> {
         let binary = debian.join("usr/bin/etcd");
         if !binary.exists() {
             return Err(StartError::Missing(binary));
@@ -74,7 +75,7 @@ impl Started {
                 .arg(format!("--listen-peer-urls=http://{peer}"))
                 .arg(format!("--initial-advertise-peer-urls=http://{peer}"))
                 .arg(format!("--initial-cluster={}", cluster.join(",")));
-            members.push(start(&mut command)?);
+            members.push(start(&mut wrap(command, wrapper))?);
         }
         let address = format!("etcd://{}", clients.join(","));
         let about = format!("{}, {MEMBERS} members", version(&mut Command::new(&binary)));

@@ -7,7 +7,7 @@
 //! | `bare` | a server that serves etcd's API and stores nothing: the cost of the transport | get, put |
 //! | `http` | a TinyKV cluster with raw keys, used through a gateway | get, put |
 //!
-//! All systems get the same keys and values, from the same clients in the same thread.
+//! All systems get the same keys and values, from the same clients in the same threads.
 
 pub(crate) mod bare;
 pub mod etcd;
