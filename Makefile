@@ -190,7 +190,7 @@ bin/tinykv-scenarios $(1) --debian $(TARGET_DIR)/debian --seconds $(or $(SECONDS
 	$(call option,baseline,BASELINE) $(OPTIONS)
 endef
 define benchmark.cluster
-$(call scenarios,sharded scale-out)
+$(call scenarios,sharded scale-out slow-syncs)
 $(LOAD) --batched --peer etcd,bare --workload put,get --clients 1,256 --json $(TARGET_DIR)/bench-raw.json --html $(TARGET_DIR)/bench-raw.html
 $(LOAD) --peer etcd --workload scan --scan-rows 100 --clients 8
 $(LOAD) --peer etcd --workload scan --scan-rows 1000 --clients 8

@@ -13,6 +13,8 @@ pub(super) enum Scenario {
     Sharded,
     /// Hot keys on more and more stores, new stores under load, and too many clients. Needs permission to create cgroups.
     ScaleOut,
+    /// The failover of a hot key, and the latency of puts, on disks with slow syncs. Needs Linux and `cc`.
+    SlowSyncs,
     /// Memory of a store after a million puts.
     Memory,
     /// Number of disk syncs for each put.
@@ -59,6 +61,8 @@ pub(super) enum ScaleOutPart {
     Stores,
     /// Puts while three saturated stores get three more.
     Growth,
+    /// Gets and puts of zipfian keys, and a pause of that load.
+    Skew,
     /// Puts of up to sixteen times as many clients.
     Overload,
 }
@@ -143,7 +147,7 @@ pub(super) struct Arguments {
     )]
     pub(super) sharded: Vec<ShardedPart>,
 
-    /// Scenario `sharded`: directory with the servers of another build, to compare with.
+    /// Scenarios `sharded`, `scale-out` and `slow-syncs`: directory with the servers of another build, to compare with.
     #[arg(long, value_name = "DIR")]
     pub(super) baseline: Option<PathBuf>,
 
@@ -162,7 +166,7 @@ pub(super) struct Arguments {
         long,
         value_name = "PART",
         value_delimiter = ',',
-        default_value = "stores,growth,overload"
+        default_value = "stores,growth,skew,overload"
     )]
     pub(super) scale_out: Vec<ScaleOutPart>,
 

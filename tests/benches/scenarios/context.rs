@@ -90,7 +90,12 @@ impl Context<'_> {
 
     /// Starts etcd, and waits until it has a leader.
     pub(super) async fn start_etcd(&self) -> Result<Started> {
-        let etcd = Started::etcd(&self.arguments.debian)?;
+        self.start_etcd_wrapped(&[]).await
+    }
+
+    /// Like [`start_etcd`](Self::start_etcd), with a wrapper around each member.
+    pub(super) async fn start_etcd_wrapped(&self, wrapper: &[String]) -> Result<Started> {
+        let etcd = Started::etcd(&self.arguments.debian, wrapper)?;
         let values = Arc::new(Values::new(VALUE_BYTES));
         let connect =
             async || System::connect(&etcd.address, &etcd.security, &values, false).await.ok();

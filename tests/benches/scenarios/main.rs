@@ -3,7 +3,8 @@
 //! | scenario | load and event | figure |
 //! |---|---|---|
 //! | [`sharded`] | many busy regions, uncached gets, a bank beside PostgreSQL, the refill of a store | operations/s, CPU time, MiB/s |
-//! | [`scale_out`] | hot keys on 3 to 9 slow stores, new stores under load, too many clients | puts/s, p99 |
+//! | [`scale_out`] | hot keys on 3 to 9 slow stores, new stores under load, a skewed load that pauses, too many clients | puts/s, p99 |
+//! | [`slow_syncs`] | the failover of a hot key, and a steady load, while syncs take milliseconds | seconds to recover, latency |
 //! | [`memory`] | a million puts | memory of each store |
 //! | [`syncs`] | puts of many clients | synced writes to the disk for each put |
 //! | [`bytes`] | puts of large values | bytes written to the disk for each byte |
@@ -38,6 +39,7 @@ mod read_index;
 mod report;
 mod scale_out;
 mod sharded;
+mod slow_syncs;
 mod snapshot;
 mod syncs;
 mod transactions;
@@ -114,6 +116,7 @@ async fn run_one(scenario: Scenario, context: &Context<'_>) -> Result<Report> {
     match scenario {
         Scenario::Sharded => Box::pin(sharded::run(context)).await,
         Scenario::ScaleOut => Box::pin(scale_out::run(context)).await,
+        Scenario::SlowSyncs => Box::pin(slow_syncs::run(context)).await,
         Scenario::Memory => memory::run(context).await,
         Scenario::Syncs => syncs::run(context).await,
         Scenario::Bytes => Box::pin(bytes::run(context)).await,

@@ -70,6 +70,16 @@ pub(super) struct Table {
 }
 
 impl Table {
+    /// Adds a row with the median and the range of some rounds, and returns the median. Scenarios with rounds are long, so the
+    /// row is also printed now.
+    pub(super) fn add_spread(&mut self, name: &str, figures: &[f64]) -> f64 {
+        let all = bench::number::spread(figures.iter().copied());
+        let range = format!("{} to {}", shown(all.min), shown(all.max));
+        bench::output::report(&format!("{name}: {} ({range})", shown(all.median)));
+        self.row([name.to_owned(), shown(all.median), range]);
+        all.median
+    }
+
     pub(super) fn new(head: &[&str]) -> Self {
         let rule = format!("|---{}|", "|---:".repeat(head.len() - 1));
         Table { columns: head.len(), lines: vec![format!("| {} |", head.join(" | ")), rule] }

@@ -1,5 +1,5 @@
 //! Measures whether more machines help. Each store gets a small CPU quota, so that nine of them fit on two cores, and each
-//! is as slow as if it were alone. All loads are batched, transactional puts, as fast as the cluster takes them.
+//! is as slow as if it were alone. All loads are batched, transactional requests, as fast as the cluster takes them.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -36,6 +36,10 @@ const REGIONS_BY_HAND: u64 = 36;
 const GROWTH_REGIONS: u64 = 24;
 const GROWTH_MIB: u64 = 240;
 
+/// The cluster with a skewed load, and the time for which that load pauses.
+const SKEW_STORES: u32 = 6;
+const PAUSE: Duration = Duration::from_secs(25);
+
 /// Rates are compared over this many seconds.
 const WINDOW: usize = 30;
 
@@ -53,6 +57,7 @@ pub(super) async fn run(context: &Context<'_>) -> Result<Report> {
         match part {
             ScaleOutPart::Stores => Box::pin(scenario.stores()).await?,
             ScaleOutPart::Growth => Box::pin(scenario.growth()).await?,
+            ScaleOutPart::Skew => Box::pin(scenario.skew()).await?,
             ScaleOutPart::Overload => Box::pin(scenario.overload()).await?,
         }
     }
@@ -105,12 +110,12 @@ impl<'a> ScaleOut<'a> {
         for &stores in &arguments.stores {
             // Each store gets as many clients as in a cluster of three.
             let clients = arguments.clients * stores / 3;
-            let by_hand = self.start(None, stores, HOT_KEYS, REGIONS_BY_HAND).await?;
-            let by_itself = self.start(None, stores, HOT_KEYS, 1).await?;
+            let by_hand = self.start(Settings::DEFAULT, stores, HOT_KEYS, REGIONS_BY_HAND).await?;
+            let by_itself = self.start(Settings::DEFAULT, stores, HOT_KEYS, 1).await?;
 
             let began = self.context.clock.now();
             tokio::select! {
-                ended = self.put(&by_itself, clients, arguments.adapt) => drop(ended?),
+                ended = self.load(&by_itself, Workload::Put, clients, arguments.adapt) => drop(ended?),
                 rested = by_itself.await_rest(QUIET) => drop(rested?),
             }
             let took = self.context.clock.now().since(began).as_secs_f64();
@@ -124,9 +129,12 @@ impl<'a> ScaleOut<'a> {
                 manual.push(self.rate(&by_hand, clients).await?);
             }
             let name = format!("puts/s on {stores} stores");
-            let manual = self.add(&format!("{name}, {REGIONS_BY_HAND} regions by hand"), &manual);
-            let automatic =
-                self.add(&format!("{name}, {regions} regions after {took:.0} s"), &automatic);
+            let manual = self
+                .table
+                .add_spread(&format!("{name}, {REGIONS_BY_HAND} regions by hand"), &manual);
+            let automatic = self
+                .table
+                .add_spread(&format!("{name}, {regions} regions after {took:.0} s"), &automatic);
             self.figure(&format!("{name} / by hand"), automatic / manual, AtLeast(0.8));
             rates.push((stores, automatic));
         }
@@ -158,7 +166,7 @@ impl<'a> ScaleOut<'a> {
             let measured = self.context.put(sessions, HOT_KEYS.keys, arguments.seconds, "etcd");
             rates.push(float(measured.await?.counts.done) / arguments.seconds.as_secs_f64());
         }
-        self.add("puts/s on 3 members of etcd", &rates);
+        self.table.add_spread("puts/s on 3 members of etcd", &rates);
         Ok(())
     }
 
@@ -177,11 +185,12 @@ impl<'a> ScaleOut<'a> {
     async fn grow(&mut self, binaries: Option<&'a Path>, label: &str) -> Result<(f64, f64, f64)> {
         let arguments = self.context.arguments;
         let data = Data::of_size(GROWTH_MIB, VALUE_BYTES, false);
-        let mut limited = self.start(binaries, 3, data, GROWTH_REGIONS).await?;
+        let mut limited =
+            self.start(Settings { binaries, ..Settings::DEFAULT }, 3, data, GROWTH_REGIONS).await?;
         let before = Duration::from_secs(3 * WINDOW as u64);
         // As many clients as six stores get in the table, or they would be busy with smaller batches instead of more puts.
         let clients = 2 * arguments.clients;
-        let load = self.put(&limited, clients, before + arguments.adapt);
+        let load = self.load(&limited, Workload::Put, clients, before + arguments.adapt);
         let grow = async {
             sleep(before).await;
             for _ in 0..3 {
@@ -197,18 +206,56 @@ impl<'a> ScaleOut<'a> {
         let rates: Vec<f64> = later.windows(WINDOW.min(later.len())).map(mean_rate).collect();
         let course: Vec<String> = later.chunks(10).map(|it| shown(mean_rate(it))).collect();
         output::report(&format!("puts/s in each 10 s of the growth: {}", course.join(" ")));
-        self.add(&format!("puts/s in the best 30 s before the growth{label}"), &[first]);
-        self.add(&format!("puts/s in each 30 s of the growth{label}"), &rates);
-        let last = self.add(&format!("puts/s at its end{label}"), &rates[rates.len() - 1..]);
+        self.table
+            .add_spread(&format!("puts/s in the best 30 s before the growth{label}"), &[first]);
+        self.table.add_spread(&format!("puts/s in each 30 s of the growth{label}"), &rates);
+        let last =
+            self.table.add_spread(&format!("puts/s at its end{label}"), &rates[rates.len() - 1..]);
         let p99: Vec<f64> = later.iter().map(|slice| slice.p99_us / 1e6).collect();
-        self.add(&format!("p99 in each second, s{label}"), &p99);
+        self.table.add_spread(&format!("p99 in each second, s{label}"), &p99);
         Ok((spread(rates).min / first, last / first, spread(p99).max))
+    }
+
+    /// Gets and puts of zipfian keys, with and without splits for load, and then a pause.
+    async fn skew(&mut self) -> Result<()> {
+        let arguments = self.context.arguments;
+        let clients = 8 * arguments.clients;
+        let data = Data { keys: arguments.keys, ..HOT_KEYS };
+        let ignoring_load =
+            Settings { scheduler: &["schedule.hot-store-percent=0"], ..Settings::DEFAULT };
+        let unsplit = self.start(ignoring_load, SKEW_STORES, data, 1).await?;
+        let split = self.start(Settings::DEFAULT, SKEW_STORES, data, 1).await?;
+
+        // Both clusters get the load at the same time, so that they age alike, and the machine is equally fast for both.
+        let load = |limited| self.load(limited, Workload::YcsbA, clients, arguments.adapt);
+        let (control, measured) = tokio::try_join!(load(&unsplit), load(&split))?;
+        let scheduler = split.filled.cluster.client.scheduler();
+        let before = scheduler.scan_regions(b"", b"", 0).await?;
+        sleep(PAUSE).await;
+        let after = scheduler.scan_regions(b"", b"", 0).await?;
+
+        let mut last_rates = |name: &str, measured: &Measurement| {
+            let rates: Vec<f64> = measured.slices.chunks(WINDOW).map(mean_rate).collect();
+            output::report(&format!(
+                "{name} in each 30 s: {rates:.0?}; {:?} {:?}",
+                measured.counts, measured.errors
+            ));
+            self.table.add_spread(name, &rates[rates.len().saturating_sub(3)..])
+        };
+        let without_splits = last_rates("zipfian operations/s in one region", &control);
+        let rate =
+            last_rates(&format!("zipfian operations/s in {} regions", before.len()), &measured);
+        self.figure("zipfian operations/s / without splits", rate / without_splits, AtLeast(1.5));
+        self.figure("zipfian: unknown outcomes", float(measured.counts.unknown), AtMost(0.0));
+        let moved = before.iter().filter(|region| !after.contains(region)).count();
+        self.figure("regions that move in a pause", float(moved as u64), AtMost(0.0));
+        Ok(())
     }
 
     /// Many more clients than three stores need to be busy.
     async fn overload(&mut self) -> Result<()> {
         let arguments = self.context.arguments;
-        let limited = self.start(None, 3, HOT_KEYS, REGIONS_BY_HAND).await?;
+        let limited = self.start(Settings::DEFAULT, 3, HOT_KEYS, REGIONS_BY_HAND).await?;
         let factors = [1, 4, 16];
         let mut rounds = factors.map(|_| Vec::new());
         for _ in 0..arguments.rounds {
@@ -219,7 +266,7 @@ impl<'a> ScaleOut<'a> {
         let mut best = 0.0_f64;
         for (factor, rates) in factors.iter().zip(&rounds) {
             let name = format!("puts/s of {} clients", factor * arguments.clients);
-            let rate = self.add(&name, rates);
+            let rate = self.table.add_spread(&name, rates);
             best = best.max(rate);
             if *factor > 1 {
                 self.figure(&format!("{name} / the best of fewer"), rate / best, AtLeast(0.8));
@@ -228,10 +275,10 @@ impl<'a> ScaleOut<'a> {
         Ok(())
     }
 
-    /// Returns a filled cluster with default settings that is at rest.
+    /// Returns a filled cluster that is at rest.
     async fn start(
         &self,
-        binaries: Option<&'a Path>,
+        settings: Settings<'a>,
         stores: u32,
         data: Data,
         regions: u64,
@@ -240,7 +287,6 @@ impl<'a> ScaleOut<'a> {
         let cgroups = (0..stores).map(|_| Cgroup::with_cpu(SETUP_MILLICORES));
         let cgroups = cgroups.collect::<std::io::Result<Vec<_>>>()?;
         let wrappers = cgroups.iter().map(Cgroup::wrapper).collect();
-        let settings = Settings { binaries, ..Settings::DEFAULT };
         let cluster = Box::pin(context.start_wrapped(wrappers, settings)).await?;
         let filled = Filled::new(context, cluster, data, regions).await?;
         let limited = Limited { filled, cgroups };
@@ -257,33 +303,27 @@ impl<'a> ScaleOut<'a> {
 
     async fn rate(&self, limited: &Limited<'_>, clients: u32) -> Result<f64> {
         let arguments = self.context.arguments;
-        let measured = self.put(limited, clients, arguments.warm_up + arguments.seconds).await?;
+        let measured = self
+            .load(limited, Workload::Put, clients, arguments.warm_up + arguments.seconds)
+            .await?;
         let warm_up = usize::try_from(arguments.warm_up.as_secs()).unwrap_or(usize::MAX);
         Ok(mean_rate(measured.slices.get(warm_up..).unwrap_or_default()))
     }
 
     /// The future does not borrow the cluster, whose stores may change meanwhile.
-    fn put(
+    fn load(
         &self,
         limited: &Limited<'_>,
+        workload: Workload,
         clients: u32,
         length: Duration,
     ) -> impl Future<Output = Result<Measurement>> + use<> {
         let Filled { client, data, .. } = &limited.filled;
         let sessions = (0..clients).map(|_| Session::TinyKv(client.clone())).collect();
-        let generator = Arc::new(Generator::new(Workload::Put, None, data.keys, 1));
+        let generator = Arc::new(Generator::new(workload, None, data.keys, 1));
         let clock = Arc::clone(&self.context.clock);
         let shape = Shape { rate: None, warm_up: Duration::ZERO, length, seed: clock.seed() };
-        async move { Ok(drive::run(sessions, generator, &shape, clock, "put").await?) }
-    }
-
-    /// Adds a row, and returns its median. The scenario is long, so the row is also printed now.
-    fn add(&mut self, name: &str, figures: &[f64]) -> f64 {
-        let all = spread(figures.iter().copied());
-        let range = format!("{} to {}", shown(all.min), shown(all.max));
-        output::report(&format!("{name}: {} ({range})", shown(all.median)));
-        self.table.row([name.to_owned(), shown(all.median), range]);
-        all.median
+        async move { Ok(drive::run(sessions, generator, &shape, clock, &workload.name()).await?) }
     }
 
     fn figure(&mut self, name: &str, figure: f64, target: Target) {

@@ -164,14 +164,14 @@ pub struct Generator {
 }
 
 impl Generator {
-    /// Creates a generator for a key space that begins with this number of keys; at least two.
+    /// Creates a generator for a key space that begins with this number of keys; at least two, unless it only puts.
     pub fn new(
         workload: Workload,
         distribution: Option<Distribution>,
         keys: u64,
         scan_rows: usize,
     ) -> Self {
-        assert!(keys >= 2, "the command line allows no fewer keys");
+        assert!(keys >= 2 || workload == Workload::Put, "only puts work with a single key");
         let (usual, mix) = workload.definition();
         let chooser = Chooser::new(distribution.unwrap_or(usual), keys);
         Generator { mix, chooser, filled: keys, existing: AtomicU64::new(keys), scan_rows }
