@@ -107,3 +107,14 @@ pub(crate) async fn bursts(mut task: Task) {
         }
     }
 }
+
+/// Adds to a few keys, of which the first gets half of the adds. Unlike the other tasks, these compete for a latch, so their rate
+/// shows whether a fault has left a queue behind.
+pub(crate) async fn skewed(mut task: Task) {
+    while task.pace(50).await {
+        let rank = task.rng.next_u64().trailing_zeros().min(7);
+        if task.client.atomic(Atomic::new().add(format!("h/skewed/{rank}"), 1)).await.is_ok() {
+            task.count_success();
+        }
+    }
+}

@@ -9,7 +9,7 @@ use tinykv_client::{Client, Error};
 use util::clock::{Clock, SystemClock};
 
 use crate::Run;
-use crate::load::LoadState;
+use crate::load::{LoadState, MEASURED};
 use crate::testbed::STORES;
 
 /// Timeout of each wait for an expected event.
@@ -19,6 +19,13 @@ const TIMEOUT: Duration = Duration::from_mins(1);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
 const POLL_PERIOD: Duration = Duration::from_millis(200);
+
+/// The time over which the rates of the load are measured.
+const RATE_WINDOW: Duration = Duration::from_secs(2);
+
+/// After a fault, each rate must return to this part of its median. The servers share a few cores with each other, and with a
+/// growing number of regions. A queue that feeds itself leaves far less.
+const RATE_PARTS: u128 = 4;
 
 /// Log events that every run must cover.
 const EVENTS: [&str; 3] = ["region split", "regions merged", "snapshot installed"];
@@ -108,6 +115,39 @@ impl Run {
         .await;
     }
 
+    /// The load must return to its earlier rates, while it goes on.
+    async fn expect_rates(&mut self) {
+        let median = |kind: usize| {
+            let mut rates: Vec<u128> = self.rates.iter().map(|rates| rates[kind]).collect();
+            rates.sort_unstable();
+            rates.get(rates.len() / 2).copied().unwrap_or(0)
+        };
+        let earlier: [u128; MEASURED.len()] = std::array::from_fn(median);
+        let rates = self
+            .until("the rates return", async |run| {
+                let rates = run.measure_rates().await;
+                let have_returned =
+                    rates.iter().zip(earlier).all(|(rate, earlier)| *rate >= earlier / RATE_PARTS);
+                if have_returned {
+                    Ok(rates)
+                } else {
+                    Err(format!("{MEASURED:?} have {rates:?}, after {earlier:?}"))
+                }
+            })
+            .await;
+        self.rates.push(rates);
+    }
+
+    async fn measure_rates(&mut self) -> [u128; MEASURED.len()] {
+        let began = SystemClock.now();
+        let before = MEASURED.map(|kind| (kind, self.load.successes_of(kind)));
+        self.let_pass(RATE_WINDOW).await;
+        let milliseconds = SystemClock.now().since(began).as_millis();
+        before.map(|(kind, before)| {
+            u128::from(self.load.successes_of(kind) - before) * 60_000 / milliseconds
+        })
+    }
+
     /// If `status` says that the cluster survives the loss of any store, kills one, and all regions must continue.
     pub(crate) async fn challenge_status(&mut self) {
         let status = self.testbed.ctl("status").unwrap();
@@ -127,6 +167,7 @@ impl Run {
     pub(crate) async fn expect_recovery(&mut self) {
         self.expect_health().await;
         self.expect_progress().await;
+        self.expect_rates().await;
         self.testbed.count_hibernated();
         self.testbed.count_blind_writes();
     }

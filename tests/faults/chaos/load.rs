@@ -19,6 +19,19 @@ use crate::workloads::{self, History, Queue};
 
 pub(crate) const REPLICAS: usize = 3;
 
+const SKEWED_TASKS: usize = 32;
+
+/// The kinds of tasks whose rate must return after a fault. Each kind recovers from a timeout or a change of leader in its own way,
+/// and all of them reload their regions.
+///
+/// | kind | what it does afterwards |
+/// |---|---|
+/// | `skewed` | checks the status of its atomic operations |
+/// | `bank` | rolls its transactions back, and pushes or resolves the locks of others |
+/// | `registers` | retries its raw requests |
+/// | `mirror` | restarts its watch |
+pub(crate) const MEASURED: [&str; 4] = ["skewed", "bank", "registers", "mirror"];
+
 /// The state of the load.
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum LoadState {
@@ -101,6 +114,9 @@ impl Load {
                 workloads::mirror(task, late_ms)
             });
         }
+        for number in 0..SKEWED_TASKS {
+            load.spawn(source, format!("skewed{number}"), atomic::skewed);
+        }
         load.spawn(source, "puts".to_owned(), atomic::bursts);
         load.spawn(source, "expiring".to_owned(), workloads::expiring);
         for queue in Queue::ALL {
@@ -135,6 +151,12 @@ impl Load {
     /// Returns the number of successful operations of each task.
     pub(crate) fn successes(&self) -> Vec<(String, u64)> {
         self.successes.iter().map(|(name, count)| (name.clone(), count.load(SeqCst))).collect()
+    }
+
+    /// Returns the number of successful operations of all tasks of a kind.
+    pub(crate) fn successes_of(&self, kind: &str) -> u64 {
+        let tasks = self.successes.iter().filter(|(name, _)| name.starts_with(kind));
+        tasks.map(|(_, count)| count.load(SeqCst)).sum()
     }
 
     /// Fails if a task has failed. Returns whether all tasks have ended.

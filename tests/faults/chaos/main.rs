@@ -36,7 +36,7 @@ use util::Rng;
 use util::clock::{Clock, Instant, SystemClock};
 
 use crate::faults::Fault;
-use crate::load::Load;
+use crate::load::{Load, MEASURED};
 use crate::testbed::Testbed;
 
 /// One cluster from its start to the final checks.
@@ -44,6 +44,8 @@ struct Run {
     load: Load,
     testbed: Testbed,
     rng: Rng,
+    /// The rates of the [`MEASURED`] kinds of tasks after each fault so far, in operations per minute.
+    rates: Vec<[u128; MEASURED.len()]>,
 }
 
 #[test]
@@ -66,7 +68,7 @@ async fn run(seed: u64, deadline: Instant) {
     let mut rng = Rng::new(seed);
     let testbed = Testbed::start(seed, &mut rng).await;
     let load = Load::start(&testbed, &rng).await;
-    let mut run = Run { load, testbed, rng };
+    let mut run = Run { load, testbed, rng, rates: Vec::new() };
     run.expect_recovery().await;
 
     let mut faults = Fault::ALL.to_vec();
