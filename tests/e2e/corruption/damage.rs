@@ -37,13 +37,20 @@ async fn clients_do_not_notice_damage_beside_a_slow_store() {
         }
         // The slow store takes no replicas, so only the regions that have a replica there already can move.
         let damaged = fixture.store_id(0).await.into();
-        until("no region depends on both weak stores", async || {
-            let regions = fixture.regions().await;
+        let on_both = async || {
             let votes =
                 |region: &Region, store| region.voters().any(|peer| peer.on_store() == store);
-            regions.iter().all(|it| !(votes(&it.region, slow) && votes(&it.region, damaged)))
-        })
-        .await;
+            let regions = fixture.regions().await;
+            regions
+                .iter()
+                .filter(|it| votes(&it.region, slow) && votes(&it.region, damaged))
+                .count()
+        };
+        // Each comparison and each move waits for several slow syncs, so the time limit is for one region.
+        for most in (0..on_both().await).rev() {
+            until("fewer regions depend on both weak stores", async || on_both().await <= most)
+                .await;
+        }
         DiskFault::None.inject(&fixture.cluster.data_of(1));
         fixture.wait_until_empty(0).await;
         assert!(!fixture.cluster.store(0).log().contains("restarting"));

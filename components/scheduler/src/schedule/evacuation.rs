@@ -21,12 +21,21 @@ use proto::{RegionId, StoreId};
 use super::Context;
 use super::filter::StoreRole;
 use super::operator::Operator;
+use crate::cluster::findings::Recorded;
 use crate::cluster::region::RegionInfo;
 use crate::cluster::stores::Store;
 
 /// The pause before a region is compared again, if the last comparison has not allowed the move. Each comparison reads
 /// the whole region on all its stores.
 const BACKOFF: Duration = Duration::from_secs(30);
+
+/// The pause if only the hash of a healthy replica was missing. Usually a split or a move has come in between.
+const BACKOFF_AFTER_RACE: Duration = Duration::from_secs(2);
+
+fn backoff(last: &Recorded) -> Duration {
+    let has_raced = !last.is_complete && !last.finding.readable.is_empty();
+    if has_raced { BACKOFF_AFTER_RACE } else { BACKOFF }
+}
 
 impl Context<'_> {
     /// Returns an operator that replaces a voter on a damaged store.
@@ -57,8 +66,9 @@ impl Context<'_> {
     pub(super) fn regions_to_compare(&self) -> BTreeSet<RegionId> {
         let cluster = self.view.cluster;
         let is_due = |region: &&RegionInfo| {
-            let is_backing_off =
-                cluster.finding(region).is_some_and(|last| self.view.now.since(last.at) < BACKOFF);
+            let is_backing_off = cluster
+                .finding(region)
+                .is_some_and(|last| self.view.now.since(last.at) < backoff(last));
             // Without a store to move to, the finding would be old by the time that it is needed.
             let can_change = region.meta.peers.len() > cluster.replicas()
                 || cluster.stores.iter().any(|store| self.has_room(region, store));
