@@ -54,6 +54,11 @@ impl SchedulerOutbox {
     pub(super) fn offer(&mut self, worker: &Tasks<SchedulerTask>) {
         assert_eq!(self.order.len(), self.newest.len(), "each subject is in the queue once");
         while let Some(subject) = self.order.front().copied() {
+            // The worker waits for the response to each store heartbeat. If those took longer than their period, they
+            // would pile up in its queue, and delay the region heartbeats more and more.
+            if subject == Subject::Store && !worker.is_empty() {
+                break;
+            }
             let Some(task) = self.newest.remove(&subject) else { break };
             if let Err(rejected) = worker.try_send(task) {
                 self.newest.insert(subject, rejected.into_task());
@@ -94,6 +99,22 @@ mod tests {
             (report.region.id, report.term)
         });
         reported.collect()
+    }
+
+    #[test]
+    fn a_slow_scheduler_gets_no_backlog_of_old_heartbeats() {
+        let (tasks, queue) = worker::queue(1000, true);
+        let mut reports = SchedulerOutbox::default();
+        for term in 1..=100 {
+            reports.add(SchedulerTask::StoreHeartbeat(Box::default()));
+            reports.add(heartbeat(1, term));
+            reports.offer(&tasks);
+        }
+        for newest_term in [1, 100] {
+            assert!(matches!(queue.try_take(), Some(SchedulerTask::StoreHeartbeat(_))));
+            assert_eq!(reported(&queue), [(1, newest_term)]);
+            reports.offer(&tasks);
+        }
     }
 
     #[test]
