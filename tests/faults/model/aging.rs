@@ -17,7 +17,7 @@ use crate::regions::members;
 use crate::stores::State;
 
 /// The time limit for stores to become fit again. One that was unfit counts as slow for up to 72 seconds after its last
-/// failed probe, and the other tests of this suite may keep the machine busy for minutes before that.
+/// failed probe, and starting two clusters may have kept the machine busy enough for that.
 const RECOVERY_TIMEOUT: Duration = Duration::from_mins(5);
 
 impl Fixture<'_> {
@@ -139,10 +139,15 @@ fn succeeded<T: Default + PartialEq + std::fmt::Debug>(response: &T) -> Attempt<
 }
 
 /// Fixed steps, so that these cases run regardless of the seed.
-#[tokio::test]
-async fn gc_range_deletes_and_merges_preserve_keys_and_backups() {
+#[test]
+fn gc_range_deletes_and_merges_preserve_keys_and_backups() {
+    let _turn = crate::TURN.lock();
     let history = History::new();
-    let mut fixture = Box::pin(Fixture::start(0, &history)).await;
+    crate::execute(&history, fixed_steps(&history)).unwrap_or_else(|report| panic!("\n{report}"));
+}
+
+async fn fixed_steps(history: &History) {
+    let mut fixture = Box::pin(Fixture::start(0, history)).await;
     fixture.change("split", "g").await;
     fixture.collect_primary("b", "h").await;
     fixture.backup(Form::Nightly, Fault::None).await;
@@ -157,6 +162,6 @@ async fn gc_range_deletes_and_merges_preserve_keys_and_backups() {
     })
     .await;
     fixture.merge("h").await;
-    assert_eq!(fixture.regions.len(), regions - 1, "{}", history.text());
+    assert_eq!(fixture.regions.len(), regions - 1);
     fixture.backup(Form::Nightly, Fault::None).await;
 }

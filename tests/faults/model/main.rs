@@ -42,6 +42,9 @@ use crate::history::{CASES, History};
 /// A run mostly waits for elections and heartbeats, so several runs share a core.
 const RUNS_PER_CORE: usize = 6;
 
+/// The tests take turns. Without optimisation, the idle servers of all their runs together would saturate two cores.
+static TURN: Mutex<()> = Mutex::new(());
+
 /// Number of seeds that must cover all of [`CASES`].
 const SEEDS_FOR_ALL_CASES: u64 = 100;
 
@@ -65,6 +68,7 @@ fn new_seeds_violate_no_property() {
 
 /// Runs seeds concurrently until one fails. Returns how many runs have reached each case.
 fn run_all(seeds: Vec<u64>) -> BTreeMap<&'static str, u64> {
+    let _turn = TURN.lock();
     let seeds = Mutex::new(seeds.into_iter());
     let counts = Mutex::new(BTreeMap::new());
     let failures = Mutex::new(Vec::new());
@@ -72,12 +76,9 @@ fn run_all(seeds: Vec<u64>) -> BTreeMap<&'static str, u64> {
     let work = || {
         while let Some(seed) = next() {
             let history = History::new();
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-            let attempt = || runtime.unwrap().block_on(Box::pin(run(seed, &history)));
-            if let Err(panic) = catch_unwind(AssertUnwindSafe(attempt)) {
-                let reason = panic.downcast_ref::<String>().map_or("see above", String::as_str);
+            if let Err(report) = execute(&history, run(seed, &history)) {
                 let replay = format!("replay with: make test SUITE=model SEED={seed}");
-                failures.lock().push(format!("{}\n{reason}\n{replay}", history.text()));
+                failures.lock().push(format!("{report}\n{replay}"));
             }
             for case in history.into_cases() {
                 *counts.lock().entry(case).or_default() += 1;
@@ -92,6 +93,16 @@ fn run_all(seeds: Vec<u64>) -> BTreeMap<&'static str, u64> {
     let failures = failures.into_inner();
     assert!(failures.is_empty(), "\n{}\n", failures.join("\n\n"));
     counts.into_inner()
+}
+
+/// Executes the steps of a run. If they fail, returns the history and the reason.
+fn execute(history: &History, steps: impl Future<Output = ()>) -> Result<(), String> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let attempt = || runtime.unwrap().block_on(Box::pin(steps));
+    catch_unwind(AssertUnwindSafe(attempt)).map_err(|panic| {
+        let reason = panic.downcast_ref::<String>().map_or("see above", String::as_str);
+        format!("{}\n{reason}", history.text())
+    })
 }
 
 /// Uniformly random steps would rarely lose data that a backup has. So they are interleaved with a fixed scenario: a
