@@ -4,7 +4,7 @@
 //! [waits for a comparison](crate::schedule::evacuation) before it moves such a replica. The findings are only in memory,
 //! and a new leader of the schedulers compares again.
 
-use proto::metapb::{Peer, RegionEpoch};
+use proto::metapb::RegionEpoch;
 use proto::{RegionId, StoreId};
 use util::clock::Instant;
 
@@ -22,29 +22,28 @@ pub struct Finding {
     pub unreadable: Vec<StoreId>,
 }
 
+impl Finding {
+    /// Returns whether a store has tried to read its replica.
+    pub(crate) fn covers(&self, store: StoreId) -> bool {
+        self.readable.contains(&store) || self.unreadable.contains(&store)
+    }
+}
+
 /// A finding, as the scheduler keeps it.
 #[derive(Debug)]
 pub(crate) struct Recorded {
     pub(crate) finding: Finding,
-    /// Whether every voter has taken part that was able to.
-    pub(crate) is_complete: bool,
+    /// The number of earlier comparisons at the same epoch.
+    pub(crate) repeats: u32,
     pub(crate) at: Instant,
 }
 
 impl Cluster {
     /// Records the result of a comparison.
     pub fn record_finding(&mut self, id: RegionId, finding: Finding, now: Instant) {
-        let Some(region) = self.regions.get(id) else { return };
-        let is_accounted_for = |peer: &Peer| {
-            let store = peer.on_store();
-            let has_hashed =
-                finding.readable.contains(&store) || finding.unreadable.contains(&store);
-            // A replica that is down or far behind does not reach the entry at which the others compute their hashes.
-            // It may never do so, for example because the disk of its damaged store has filled up.
-            has_hashed || !region.is_peer_healthy(peer.peer_id())
-        };
-        let is_complete = region.meta.voters().all(is_accounted_for);
-        self.findings.insert(id, Recorded { finding, is_complete, at: now });
+        let earlier = self.findings.get(&id).filter(|it| it.finding.epoch == finding.epoch);
+        let repeats = earlier.map_or(0, |it| it.repeats.saturating_add(1));
+        self.findings.insert(id, Recorded { finding, repeats, at: now });
     }
 
     /// Returns what is known about a region as it is now.
@@ -54,7 +53,7 @@ impl Cluster {
 
     /// Drops the findings that no move needs any more. They must not vouch for a region at the next damage.
     pub(crate) fn forget_findings(&mut self) {
-        let is_damaged = |store| self.stores.get(store).is_some_and(|it| it.is_damaged);
+        let is_damaged = |store| self.stores.is_damaged(store);
         let is_needed = |id| self.regions.get(id).is_some_and(|it| it.stores().any(is_damaged));
         self.findings.retain(|id, _| is_needed(*id));
     }

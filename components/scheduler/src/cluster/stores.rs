@@ -215,6 +215,11 @@ impl Stores {
         self.by_id.get(&id)
     }
 
+    /// Returns whether a store has reported damage in its last heartbeat.
+    pub fn is_damaged(&self, id: StoreId) -> bool {
+        self.get(id).is_some_and(|store| store.is_damaged)
+    }
+
     /// Returns the store with this id, or an error if it is not registered.
     pub fn require(&self, id: StoreId) -> Result<&Store> {
         self.get(id).ok_or(Error::StoreNotFound(id))

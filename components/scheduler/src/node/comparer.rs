@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use proto::StoreId;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use proto::metapb::Region;
 use rpc::Admin;
 use rpc::admin::Hashed;
@@ -28,6 +28,10 @@ const PAUSES: u32 = 99;
 
 /// The shortest pause, so that many small regions do not keep the stores busy.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
+
+/// The number of regions of damaged stores that are compared at a time. A comparison mostly waits: for slow syncs, or for
+/// many seconds if a store with a full disk never delivers its hash.
+const CONCURRENT_MAX: usize = 16;
 
 type Outcome<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
@@ -60,29 +64,21 @@ impl Comparer {
         if regions.is_empty() {
             return Ok(());
         }
-        let admin = self.state.admin().await?;
-        let mut skipped = BTreeSet::new();
-        for region in regions {
-            let Some(finding) = self.examine(&admin, &region, &mut skipped).await? else {
-                continue;
-            };
+        let admin = &self.state.admin().await?;
+        let compare = |region: Region| async move {
+            let Some(finding) = self.examine(admin, &region).await? else { return Ok(()) };
             self.state.run_as_leader(|core| {
                 core.cluster.record_finding(region.region_id(), finding, clock.now());
                 Ok(())
             })?;
-        }
-        Ok(())
+            Ok(())
+        };
+        stream::iter(regions).map(Ok).try_for_each_concurrent(CONCURRENT_MAX, compare).await
     }
 
     /// Returns who can read a region, or `None` if its replicas differ, or if another region has taken its place.
-    /// The stores in `skipped` are not asked, and those that deliver no hash are added.
-    async fn examine(
-        &self,
-        admin: &Admin,
-        region: &Region,
-        skipped: &mut BTreeSet<StoreId>,
-    ) -> Outcome<Option<Finding>> {
-        let hashed = match admin.compare_replicas(&region.start_key, skipped).await {
+    async fn examine(&self, admin: &Admin, region: &Region) -> Outcome<Option<Finding>> {
+        let hashed = match admin.compare_replicas(&region.start_key, &mut BTreeSet::new()).await {
             Ok(hashed) => hashed,
             Err(error) => {
                 warn!(self.logger, "the comparison of replicas skips a region"; "error" => %error);
@@ -94,10 +90,6 @@ impl Comparer {
         if hashed.differs() || hashed.region.id != region.id {
             return Ok(None);
         }
-        // A store whose disk is full applies no entries, so each of its regions would wait for a hash in vain. Skipping it is
-        // safe, because a finding that lacks a healthy voter allows no move.
-        let missing = hashed.missing().filter(|peer| !hashed.region.is_learner(peer.id));
-        skipped.extend(missing.map(|peer| peer.on_store()));
         Ok(Some(Finding {
             epoch: hashed.region.epoch(),
             readable: hashed.readable().map(|(peer, _)| peer.on_store()).collect(),

@@ -290,8 +290,7 @@ fn is_addition_obsolete(
     if !has_begun {
         // An earlier replacement may have removed the same peer, and the new one would then be surplus.
         let is_replaced_gone = replaced.is_some_and(|old| region.peer_on(old).is_none());
-        let is_damaged = view.cluster.stores.get(store).is_some_and(|it| it.is_damaged);
-        if view.is_leaving(store) || is_damaged || is_replaced_gone {
+        if view.is_leaving(store) || view.cluster.stores.is_damaged(store) || is_replaced_gone {
             return true;
         }
     }

@@ -186,7 +186,7 @@ impl Coordinator {
             let current = tick.controller.get(region.id());
             // A move waits for a quorum while a peer is lost, and may wait in vain for a damaged store to take the
             // leadership. So it must not block the repair.
-            let is_damaged = |store| cluster.stores.get(store).is_some_and(|it| it.is_damaged);
+            let is_damaged = |store| cluster.stores.is_damaged(store);
             let is_stuck = |operator: &Operator| {
                 operator.priority == Priority::Normal
                     && !region.meta.is_changing_peers()

@@ -26,15 +26,12 @@ use crate::cluster::region::RegionInfo;
 use crate::cluster::stores::Store;
 
 /// The pause before a region is compared again, if the last comparison has not allowed the move. Each comparison reads
-/// the whole region on all its stores.
-const BACKOFF: Duration = Duration::from_secs(30);
-
-/// The pause if only the hash of a healthy replica was missing. Usually a split or a move has come in between.
-const BACKOFF_AFTER_RACE: Duration = Duration::from_secs(2);
+/// the whole region on all its stores, so the pause doubles with each one.
+const BACKOFF_MIN: Duration = Duration::from_secs(2);
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 fn backoff(last: &Recorded) -> Duration {
-    let has_raced = !last.is_complete && !last.finding.readable.is_empty();
-    if has_raced { BACKOFF_AFTER_RACE } else { BACKOFF }
+    BACKOFF_MIN.saturating_mul(2_u32.saturating_pow(last.repeats)).min(BACKOFF_MAX)
 }
 
 impl Context<'_> {
@@ -119,11 +116,16 @@ impl Context<'_> {
         ))
     }
 
-    /// Returns whether the last comparison allows the replicas of a region to move.
+    /// Returns whether the last comparison allows the replicas of a region to move: the leader has read the region, and every
+    /// voter that keeps up with the log has taken part. One that is down or far behind does not reach the entry at which the
+    /// others compute their hashes. It may never do so, for example because the disk of its damaged store has filled up.
     fn is_cleared(&self, region: &RegionInfo) -> bool {
-        let Some(last) = self.view.cluster.finding(region) else { return false };
-        let can_send = |leader| last.finding.readable.contains(&leader);
-        last.is_complete && region.leader_store().is_some_and(can_send)
+        let Some(Recorded { finding, .. }) = self.view.cluster.finding(region) else {
+            return false;
+        };
+        let mut healthy = region.meta.voters().filter(|it| region.is_peer_healthy(it.peer_id()));
+        region.leader_store().is_some_and(|leader| finding.readable.contains(&leader))
+            && healthy.all(|peer| finding.covers(peer.on_store()))
     }
 
     /// Returns whether a store can take the replica on `from` without coming closer to the other replicas. An unfit store
