@@ -148,14 +148,20 @@ impl From<&Error> for Fatal {
 }
 
 impl From<NodeError> for Fatal {
-    #[expect(clippy::wildcard_enum_match_arm, reason = "the other errors do not concern the disk")]
     fn from(error: NodeError) -> Self {
         let fault = match &error {
             NodeError::Corrupt(_) => Some(Fault::Corrupt),
             NodeError::Scheduler(error) => Fatal::from(error).fault,
             NodeError::System(error) => Fault::of_write(error),
             NodeError::Failed(error) => error.fault,
-            _ => None,
+            NodeError::Directory(_)
+            | NodeError::Foreign { .. }
+            | NodeError::Listen(_)
+            | NodeError::Certificates(_)
+            | NodeError::Exposed(_)
+            | NodeError::Etcd(_)
+            | NodeError::EtcdExposed(_)
+            | NodeError::Transport(_) => None,
         };
         Fatal::new(&error, fault)
     }
