@@ -43,9 +43,10 @@ pub(super) struct Checked {
 /// Decides the checks of a group.
 pub(super) fn decide(checks: &[Check], view: &View<'_>) -> Result<Checked> {
     let mut reader = MvccReader::new(view.reader);
-    let is_in_region = |check: &Check| view.reader.check(&encode_user_key(&check.primary));
+    let in_region: Vec<_> =
+        checks.iter().map(|check| view.reader.check(&encode_user_key(&check.primary))).collect();
     let mut by_key: BTreeMap<&Bytes, BTreeSet<Timestamp>> = BTreeMap::new();
-    for check in checks.iter().filter(|check| is_in_region(check).is_ok()) {
+    for (check, _) in checks.iter().zip(&in_region).filter(|(_, in_region)| in_region.is_ok()) {
         by_key.entry(&check.primary).or_default().insert(check.id);
     }
     // To show that an id has no record, we have to read all later versions of the key. A hot key has thousands, so its checks
@@ -58,21 +59,16 @@ pub(super) fn decide(checks: &[Check], view: &View<'_>) -> Result<Checked> {
     }
 
     let mut checked = Checked::default();
-    for check in checks {
-        if let Err(error) = is_in_region(check) {
-            checked.verdicts.push(error.into());
-            continue;
-        }
-        let status = match records.get(&check.id) {
-            _ if check.is_locked(view, &reader)? => None,
-            Some((WriteKind::Rollback, _)) => Some(TxnStatus::RolledBack),
-            Some(&(_, commit_ts)) => Some(TxnStatus::Committed { commit_ts }),
-            None => {
-                checked.roll_back(check, view)?;
-                Some(TxnStatus::NeverSeen)
+    for (check, in_region) in checks.iter().zip(in_region) {
+        let verdict = match in_region {
+            Ok(()) if check.is_locked(view, &reader)? => Verdict::Ended(Ok(None)),
+            Ok(()) => {
+                let status = checked.settle(check, records.get(&check.id), view)?;
+                Verdict::Ended(Ok(Some(status)))
             }
+            Err(error) => error.into(),
         };
-        checked.verdicts.push(Verdict::Ended(Ok(status)));
+        checked.verdicts.push(verdict);
     }
     Ok(checked)
 }
@@ -86,6 +82,23 @@ impl Check {
 }
 
 impl Checked {
+    /// Returns the status of an operation that has no lock, given its record and the timestamp of that record.
+    fn settle(
+        &mut self,
+        check: &Check,
+        record: Option<&(WriteKind, Timestamp)>,
+        view: &View<'_>,
+    ) -> Result<TxnStatus> {
+        match record {
+            Some((WriteKind::Rollback, _)) => Ok(TxnStatus::RolledBack),
+            Some(&(_, commit_ts)) => Ok(TxnStatus::Committed { commit_ts }),
+            None => {
+                self.roll_back(check, view)?;
+                Ok(TxnStatus::NeverSeen)
+            }
+        }
+    }
+
     /// Adds the record that makes a delayed request with the id fail.
     fn roll_back(&mut self, check: &Check, view: &View<'_>) -> Result<()> {
         let mut txn = MvccTxn::new(view.reader, check.id);

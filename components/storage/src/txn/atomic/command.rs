@@ -24,6 +24,8 @@ pub(super) struct Group {
     /// In the order of their commits.
     pub(super) operations: Vec<Arc<Atomic>>,
     pub(super) checks: Vec<Check>,
+    /// Otherwise the first operation leads the group.
+    pub(super) is_led_by_check: bool,
     pub(super) region: RegionId,
     pub(super) bounds: Arc<Bounds>,
 }
@@ -96,7 +98,7 @@ impl ReadPhase for Group {
         };
         let mut floors = Vec::new();
         for atomic in &self.operations {
-            let is_leader = floors.is_empty();
+            let is_leader = floors.is_empty() && !self.is_led_by_check;
             floors.push(loader.load(atomic, is_leader).await);
         }
         Ok(Loaded { state: loader.state, floors, seeks: loader.seeks, checked })

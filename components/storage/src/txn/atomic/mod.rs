@@ -101,9 +101,7 @@ impl Atomics<'_> {
         arrivals: Option<&Arrivals>,
     ) -> Result<Evaluated> {
         let atomic = Arc::new(atomic);
-        self.pipeline
-            .admit(&mut self.group(context, vec![Arc::clone(&atomic)], Vec::new()))
-            .await?;
+        self.pipeline.admit(&mut self.group(context, vec![Arc::clone(&atomic)])).await?;
         let member = |reply| Member::Operation(Arc::clone(&atomic), reply);
         self.bounds.advance(self.pipeline, context.region).await;
         // An operation without writes would wait for the log entry of the others.
@@ -158,7 +156,7 @@ impl Atomics<'_> {
         loop {
             let (reply, verdict) = Reply::new();
             let member = member(reply);
-            // Only the first try gathers. After a region error, each member would otherwise lead the same group once more.
+            // Only the first try gathers, or the members of a group that has failed would form the same group again.
             let leader = match arrivals.take() {
                 Some(arrivals) => arrivals.gather(context.region, member).await,
                 None => Some((member, Gathered::default())),
@@ -187,7 +185,8 @@ impl Atomics<'_> {
             .form(&self.pipeline.latches, Target::of(context.region), own, gathered)
             .await?;
         let Some((latches, members)) = formed else { return Ok(()) };
-        let mut group = self.group(context, Vec::new(), Vec::new());
+        let mut group = self.group(context, Vec::new());
+        group.is_led_by_check = matches!(members.first(), Some(Member::Check(..)));
         let mut to_operations = Vec::new();
         let mut to_checks = Vec::new();
         for member in members {
@@ -226,14 +225,10 @@ impl Atomics<'_> {
         Ok(())
     }
 
-    fn group(
-        &self,
-        context: RequestContext<'_>,
-        operations: Vec<Arc<Atomic>>,
-        checks: Vec<Check>,
-    ) -> Group {
+    fn group(&self, context: RequestContext<'_>, operations: Vec<Arc<Atomic>>) -> Group {
         let region = RegionId::new(context.region.region_id);
-        Group { operations, checks, region, bounds: Arc::clone(self.bounds) }
+        let bounds = Arc::clone(self.bounds);
+        Group { operations, checks: Vec::new(), is_led_by_check: false, region, bounds }
     }
 }
 
