@@ -32,6 +32,12 @@ struct Series {
     last: Instant,
 }
 
+impl Series {
+    fn goes_on(&self, now: Instant) -> bool {
+        now.since(self.last) < GAP_MAX
+    }
+}
+
 impl Timeouts {
     /// Records a request whose client has stopped waiting for it after this time.
     pub(super) fn record(&self, region: u64, waited: Duration, now: Instant) {
@@ -39,9 +45,13 @@ impl Timeouts {
             return;
         }
         let mut regions = self.0.lock();
-        regions.retain(|_, series| now.since(series.last) < GAP_MAX);
-        if regions.len() < REGIONS_MAX || regions.contains_key(&region) {
-            regions.entry(region).or_insert(Series { first: now, last: now }).last = now;
+        if let Some(series) = regions.get_mut(&region).filter(|series| series.goes_on(now)) {
+            series.last = now;
+            return;
+        }
+        regions.retain(|_, series| series.goes_on(now));
+        if regions.len() < REGIONS_MAX {
+            regions.insert(region, Series { first: now, last: now });
         }
     }
 
@@ -49,7 +59,7 @@ impl Timeouts {
     pub(crate) fn problem(&self, now: Instant) -> Option<ServerProblem> {
         let regions = self.0.lock();
         let (region, series) = regions.iter().find(|(_, series)| {
-            now.since(series.last) < GAP_MAX && series.last.since(series.first) >= DURATION_MIN
+            series.goes_on(now) && series.last.since(series.first) >= DURATION_MIN
         })?;
         let seconds = now.since(series.first).as_secs();
         let text = format!("has let requests to region {region} time out for {seconds} s");
