@@ -2,7 +2,9 @@
 //! region that depends on an almost full disk accepts nothing but deletes. If even these find no space, the store stops
 //! and reports the reason. It can start with its reserve, and with free space it works again and has a new reserve.
 
+use proto::metapb::Peer;
 use rpc::Cluster as _;
+use tempfile::TempDir;
 use test_support::cluster::{Cluster, Settings, SmallDisk};
 use test_support::wait::{eventually, until};
 use tinykv_client::error::Cause;
@@ -146,43 +148,85 @@ async fn a_majority_keeps_writing_and_the_full_store_catches_up_later() {
     eventually("writes", async || raw.put("k", "v").await.ok()).await;
 }
 
+/// A region on three small disks.
+struct Cramped {
+    fixture: Fixture,
+    disks: [SmallDisk; 3],
+    _home: TempDir,
+}
+
+impl Cramped {
+    async fn start() -> Self {
+        let home = tempfile::tempdir().unwrap();
+        let mount = |name: &str| SmallDisk::mount(home.path().join(name), "256m");
+        let disks = ["a", "b", "c"].map(|it| mount(it).expect("only root can mount a file system"));
+        let mut fixture = Fixture::with(Cluster::start(0, &small_buffers())).await;
+        for disk in &disks {
+            fixture.cluster.add_store_in(disk.path().join("data"));
+        }
+        fixture.wait_for_replicas().await;
+        Cramped { fixture, disks, _home: home }
+    }
+
+    /// Leaves 24 MiB on each disk, and then adds two stores, as docs/operate/alarms.md says. Returns their ids.
+    async fn fill_and_add_stores(&mut self) -> [u64; 2] {
+        let Cramped { fixture, disks, .. } = self;
+        // The logs must not free their space later, or the whole region would fit after all.
+        until("short logs", async || disks.iter().all(|disk| disk.free() > 180 << 20)).await;
+        for disk in disks {
+            disk.fill_up_to(24 << 20);
+        }
+        let raw = fixture.client.raw();
+        let error = eventually("a rejection", async || raw.put("k", "v").await.err()).await;
+        assert!(matches!(error.cause(), Cause::DiskFull(_)), "{error}");
+        let added = [(); 2].map(|()| fixture.cluster.add_store());
+        [fixture.store_id(added[0]).await, fixture.store_id(added[1]).await]
+    }
+
+    async fn expect_rescue(&mut self, added: [u64; 2]) {
+        let fixture = &mut self.fixture;
+        let has_space = |peer: &&Peer| added.contains(&peer.store_id);
+        until("a majority with space in each region", async || {
+            let regions = fixture.regions().await;
+            regions.iter().all(|it| it.region.voters().filter(has_space).count() == 2)
+        })
+        .await;
+        eventually("new data", async || fixture.client.raw().put("k", "v").await.ok()).await;
+        assert!((0..3).all(|index| fixture.cluster.store(index).exit_status().is_none()));
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_region_that_is_larger_than_the_free_space_leaves_three_full_disks() {
-    let home = tempfile::tempdir().unwrap();
-    let mount = |name: &str| SmallDisk::mount(home.path().join(name), "256m");
-    let disks = ["a", "b", "c"].map(|name| mount(name).expect("only root can mount a file system"));
-    let mut fixture = Fixture::with(Cluster::start(0, &small_buffers())).await;
-    for disk in &disks {
-        fixture.cluster.add_store_in(disk.path().join("data"));
-    }
-    fixture.wait_for_replicas().await;
-    let raw = fixture.client.raw();
+    let mut cramped = Cramped::start().await;
+    let raw = cramped.fixture.client.raw();
     let value = incompressible(1 << 20);
     for number in 0..40 {
         raw.put(key(number), value.clone()).await.unwrap();
     }
-    // The logs must not free their space later, or the whole region would fit after all.
-    until("short logs", async || disks.iter().all(|disk| disk.free() > 180 << 20)).await;
-    for disk in &disks {
-        disk.fill_up_to(24 << 20);
-    }
-    let error = eventually("a rejection", async || raw.put("k", "v").await.err()).await;
-    assert!(matches!(error.cause(), Cause::DiskFull(_)), "{error}");
-
-    // As docs/operate/alarms.md says.
-    let added = [(); 2].map(|()| fixture.cluster.add_store());
-    let added = [fixture.store_id(added[0]).await, fixture.store_id(added[1]).await];
-    until("a majority with space in each region", async || {
-        let regions = fixture.regions().await;
-        regions
-            .iter()
-            .all(|it| it.region.voters().filter(|peer| added.contains(&peer.store_id)).count() == 2)
-    })
-    .await;
-    assert!(fixture.regions().await.len() > 1, "the region would not have fitted in one piece");
-    eventually("new data", async || raw.put("k", "v").await.ok()).await;
+    let added = cramped.fill_and_add_stores().await;
+    cramped.expect_rescue(added).await;
+    assert!(cramped.fixture.regions().await.len() > 1, "the region cannot move in one piece");
     for number in 0..40 {
         assert!(raw.get(key(number)).await.unwrap().unwrap() == value, "row {number} has changed");
     }
-    assert!((0..3).all(|index| fixture.cluster.store(index).exit_status().is_none()));
+}
+
+/// The versions of one key cannot be split, but GC needs no space.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_key_with_a_long_history_leaves_three_full_disks_after_gc() {
+    let mut cramped = Cramped::start().await;
+    let client = cramped.fixture.client.clone();
+    let value = incompressible(1 << 20);
+    for _ in 0..40 {
+        client.put("hot", value.clone()).await.unwrap();
+    }
+    let added = cramped.fill_and_add_stores().await;
+    let is_too_large = |log: &str| log.contains("the disk has room for a snapshot of only");
+    let cluster = &cramped.fixture.cluster;
+    until("a failed snapshot", async || cluster.logs().any(|(_, log)| is_too_large(&log))).await;
+
+    cluster.ctl("gc --keep 0s").success();
+    cramped.expect_rescue(added).await;
+    assert!(client.get("hot").await.unwrap().unwrap().value == value, "the value has changed");
 }
