@@ -55,6 +55,7 @@ const SCHEDULER_WAIT: Duration = Duration::from_millis(250);
 /// One operation of a caller, with all its attempts.
 pub struct Operation {
     name: &'static str,
+    began: Instant,
     attempts_max: u32,
     attempts: Attempts,
     backoff: Backoff,
@@ -196,6 +197,7 @@ impl<E: Environment> Requests<E> {
     pub fn operation(&self, name: &'static str) -> Operation {
         Operation {
             name,
+            began: self.clock.now(),
             attempts_max: self.config.attempts_max,
             attempts: Attempts::default(),
             backoff: Backoff::new(self.new_rng()),
@@ -321,11 +323,22 @@ impl<E: Environment> Requests<E> {
             // The store may have executed the request. A second put, for example, could overwrite a newer write.
             return Err(Cause::Undetermined);
         }
+        let is_overloaded = matches!(failure, Failure::Overloaded);
+        if is_overloaded && R::EFFECT.decides_outcome() && self.is_near_deadline(operation) {
+            // An overloaded store responds late. If the deadline cut the next attempt short, a write that has plainly
+            // failed so far would end with an unknown outcome.
+            return Err(Cause::Exhausted);
+        }
         match failure.pause() {
             Some(reason) => Ok(reason),
             None if matches!(failure, Failure::Corrupt(_)) => Err(Cause::Corrupt),
             None => Err(Cause::Rejected(failure.to_string())),
         }
+    }
+
+    /// Returns whether an operation is in the last quarter of its time, which by default is the timeout of one attempt.
+    fn is_near_deadline(&self, operation: &Operation) -> bool {
+        self.clock.now().since(operation.began) >= self.config.operation_total / 4 * 3
     }
 
     /// Returns the region of a key and the target peer, from the cache or from the scheduler.

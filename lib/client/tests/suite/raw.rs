@@ -1,9 +1,15 @@
 //! The guarantees of the raw API.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use bytes::Bytes;
-use tinykv_client::KeyRange;
-use tinykv_client::Swap;
+use rpc::Cluster as _;
+use test_support::wait::repeat_until;
 use tinykv_client::error::Cause;
+use tinykv_client::{Client, Config, KeyRange, Swap};
+use util::Rng;
+use util::clock::ManualClock;
 
 use crate::mock_cluster::{Fault, MockCluster};
 
@@ -112,4 +118,23 @@ async fn compare_and_swap_returns_current_value_and_is_not_retried() {
     assert!(swap(Some("1"), "2").await.unwrap_err().is_undetermined());
     assert_eq!(cluster.count("raw_compare_and_swap"), 5);
     assert_eq!(raw.get("k").await.unwrap(), Some("2".into()));
+}
+
+#[tokio::test]
+async fn a_write_is_not_sent_to_an_overloaded_store_again_just_before_its_deadline() {
+    let cluster = MockCluster::start(1).await;
+    let clock = ManualClock::new();
+    let config = Config { operation_total: Duration::from_hours(1), ..crate::config() };
+    let scheduler = cluster.client().await.scheduler().clone();
+    let raw = Client::new(scheduler, config, Arc::new(clock.clone()), Rng::new(1)).raw();
+    let overloaded = proto::errorpb::Error { is_overloaded: true, ..Default::default() };
+    for _ in 0..100 {
+        cluster.fault("raw_put", Fault::Reject(Box::new(overloaded.clone())));
+    }
+    let let_time_pass = async {
+        repeat_until(async || cluster.count("raw_put"), |count| *count >= 3).await;
+        clock.advance(Duration::from_mins(45));
+    };
+    let (result, ()) = tokio::join!(raw.put("k", "v"), let_time_pass);
+    assert_eq!(*result.unwrap_err().cause(), Cause::Exhausted);
 }
