@@ -229,6 +229,11 @@ impl<'a> ScaleOut<'a> {
         // Both clusters get the load at the same time, so that they age alike, and the machine is equally fast for both.
         let load = |limited| self.load(limited, Workload::YcsbA, clients, arguments.adapt);
         let (control, measured) = tokio::try_join!(load(&unsplit), load(&split))?;
+        // A move that has begun for the load would go on in the pause.
+        tokio::select! {
+            ended = load(&split) => drop(ended?),
+            rested = split.await_rest(QUIET) => drop(rested?),
+        }
         let scheduler = split.filled.cluster.client.scheduler();
         let before = scheduler.scan_regions(b"", b"", 0).await?;
         sleep(PAUSE).await;
