@@ -245,6 +245,24 @@ def upgrade(network, own):
     until_healthy(own)
 
 
+def share_a_machine(own, server):
+    """A second store runs beside the first one, and no region has a replica on both."""
+    step = read(Page("docs/operate/sizing.md"), "Large machines", server)
+    [block] = step.blocks
+    lines = replace(block, {SERVERS[0]: server.address, "cores = 8": "cores = 1", "32GiB": "1GiB"}).splitlines()
+    shared = [line for line in lines if line.split()[0] in ("labels", "cores", "memory")]
+    first = step.code("/etc/tinykv/tinykv-server.toml")
+    second = step.code("/etc/tinykv/tinykv-server@")
+    server.run(f"sudo cp {first} {second}; sudo sed -i '/^advertise-addr/s/20160/20161/' {second}")
+    for file, settings in ((first, shared), (second, lines)):
+        for line in settings:
+            server.run(f"sudo sed -i '/^{line.split()[0]} = /d' {file}; sudo sed -i '1i {line}' {file}")
+    server.run("sudo systemctl restart tinykv-server")
+    server.run(step.code("sudo systemctl enable"))
+    own.until("tinykv-ctl stores", f"{server.address}:20161")
+    until_healthy(own)
+
+
 def upgrade_from(earlier, network, package):
     """A cluster with the package and the bundles of the last release goes to this version, and back."""
     own = network.machine("10.0.0.9")
@@ -353,6 +371,7 @@ def main():
         lose_all_machines(network, own)
         move_a_machine(network, own)
         upgrade(network, own)
+        share_a_machine(own, next(it for it in network.machines.values() if it != own))
     except Failure as failure:
         for machine in network.machines.values():
             print(f"\n{machine.name}:\n{machine.logs()}")
