@@ -29,8 +29,8 @@ impl Fixture {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_damaged_store_with_the_last_good_replica_keeps_it() {
+/// Returns a cluster in which only the first of three stores has the key `key`. Nobody has noticed that yet.
+async fn with_one_good_replica() -> Fixture {
     let (mut fixture, _) = start(3, &[SCRUB]).await;
     fixture.cluster.ctl("config set schedulers schedule.region-schedule-limit=0").success();
     fixture.client.raw().put("key", "value").await.unwrap();
@@ -40,7 +40,20 @@ async fn a_damaged_store_with_the_last_good_replica_keeps_it() {
         fixture.lose_raw_key(index);
         fixture.cluster.start_store(index);
     }
-    // This row is in another region, and nobody has noticed the difference yet.
+    fixture
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_difference_is_found_although_the_damaged_store_cannot_give_its_replicas_away() {
+    let fixture = with_one_good_replica().await;
+    fixture.corrupt(0, ROWS - 10);
+    fixture.wait_for_problem("replicas-differ").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_damaged_store_with_the_last_good_replica_keeps_it() {
+    let mut fixture = with_one_good_replica().await;
+    // This row is in another region.
     fixture.corrupt(0, ROWS - 10);
     fixture.cluster.add_store();
 

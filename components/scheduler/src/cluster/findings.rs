@@ -4,6 +4,8 @@
 //! [waits for a comparison](crate::schedule::evacuation) before it moves such a replica. The findings are only in memory,
 //! and a new leader of the schedulers compares again.
 
+use std::time::Duration;
+
 use proto::metapb::RegionEpoch;
 use proto::{RegionId, StoreId};
 use util::clock::Instant;
@@ -12,7 +14,7 @@ use super::Cluster;
 use super::region::RegionInfo;
 
 /// The result of a comparison in which no readable replicas have differed.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Finding {
     /// The epoch of the region. The finding says nothing about another range, or about other peers.
     pub epoch: RegionEpoch,
@@ -33,17 +35,24 @@ impl Finding {
 #[derive(Debug)]
 pub(crate) struct Recorded {
     pub(crate) finding: Finding,
-    /// The number of earlier comparisons at the same epoch.
-    pub(crate) repeats: u32,
-    pub(crate) at: Instant,
+    /// The first and the last of the consecutive comparisons that have had this result.
+    first: Instant,
+    pub(crate) last: Instant,
+}
+
+impl Recorded {
+    /// Returns for how long the comparisons have had the same result.
+    pub(crate) fn duration(&self) -> Duration {
+        self.last.since(self.first)
+    }
 }
 
 impl Cluster {
     /// Records the result of a comparison.
     pub fn record_finding(&mut self, id: RegionId, finding: Finding, now: Instant) {
-        let earlier = self.findings.get(&id).filter(|it| it.finding.epoch == finding.epoch);
-        let repeats = earlier.map_or(0, |it| it.repeats.saturating_add(1));
-        self.findings.insert(id, Recorded { finding, repeats, at: now });
+        let same = self.findings.get(&id).filter(|earlier| earlier.finding == finding);
+        let first = same.map_or(now, |earlier| earlier.first);
+        self.findings.insert(id, Recorded { finding, first, last: now });
     }
 
     /// Returns what is known about a region as it is now.

@@ -25,14 +25,10 @@ use crate::cluster::findings::Recorded;
 use crate::cluster::region::RegionInfo;
 use crate::cluster::stores::Store;
 
-/// The pause before a region is compared again, if the last comparison has not allowed the move. Each comparison reads
-/// the whole region on all its stores, so the pause doubles with each one.
+/// The bounds of the pause before a region is compared again, if the last comparison has not allowed the move. Each comparison
+/// reads the whole region on all its stores, so the pause grows while the result stays the same.
 const BACKOFF_MIN: Duration = Duration::from_secs(2);
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
-
-fn backoff(last: &Recorded) -> Duration {
-    BACKOFF_MIN.saturating_mul(2_u32.saturating_pow(last.repeats)).min(BACKOFF_MAX)
-}
 
 impl Context<'_> {
     /// Returns an operator that replaces a voter on a damaged store.
@@ -55,28 +51,25 @@ impl Context<'_> {
     /// Returns whether a repair has to wait for a comparison, because it would remove the peer on `from` from a damaged
     /// store, or would copy the region from such a store.
     pub(super) fn awaits_comparison(&self, region: &RegionInfo, from: Option<StoreId>) -> bool {
-        let mut involved = from.into_iter().chain(region.leader_store());
-        involved.any(|store| self.is_damaged(store)) && !self.is_cleared(region)
+        let involved = from.into_iter().chain(region.leader_store());
+        involved.filter(|store| self.is_damaged(*store)).any(|it| !self.is_cleared(region, it))
     }
 
-    /// Returns the regions whose repair waits for a comparison that is due.
+    /// Returns the regions for which a comparison is due. That includes those whose replica has nowhere to go, because a
+    /// difference must also stop the administrator who is about to replace the disk.
     pub(super) fn regions_to_compare(&self) -> BTreeSet<RegionId> {
         let cluster = self.view.cluster;
-        let is_due = |region: &&RegionInfo| {
-            let is_backing_off = cluster
-                .finding(region)
-                .is_some_and(|last| self.view.now.since(last.at) < backoff(last));
-            // Without a store to move to, the finding would be old by the time that it is needed.
-            let can_change = region.meta.peers.len() > cluster.replicas()
-                || cluster.stores.iter().any(|store| self.has_room(region, store));
-            can_change
-                && !is_backing_off
-                && !self.is_cleared(region)
+        let is_backing_off = |recorded: &Recorded| {
+            self.view.now.since(recorded.last) < recorded.duration().clamp(BACKOFF_MIN, BACKOFF_MAX)
+        };
+        let is_due = |region: &RegionInfo, store: StoreId| {
+            !self.is_cleared(region, store)
+                && !cluster.finding(region).is_some_and(is_backing_off)
                 && !region.meta.is_changing_peers()
                 && !cluster.differs(&region.meta)
         };
-        let regions = self.damaged_stores().flat_map(|store| cluster.regions.on_store(store));
-        regions.filter(is_due).map(RegionInfo::id).collect()
+        let due_on = |store| cluster.regions.on_store(store).filter(move |it| is_due(it, store));
+        self.damaged_stores().flat_map(due_on).map(RegionInfo::id).collect()
     }
 
     /// Returns the damaged stores whose replicas cannot all move without an administrator, with the reason and the advice.
@@ -116,30 +109,25 @@ impl Context<'_> {
         ))
     }
 
-    /// Returns whether the last comparison allows the replicas of a region to move: the leader has read the region, and every
-    /// voter that keeps up with the log has taken part. One that is down or far behind does not reach the entry at which the
-    /// others compute their hashes. It may never do so, for example because the disk of its damaged store has filled up.
-    fn is_cleared(&self, region: &RegionInfo) -> bool {
-        let Some(Recorded { finding, .. }) = self.view.cluster.finding(region) else {
-            return false;
-        };
-        let mut healthy = region.meta.voters().filter(|it| region.is_peer_healthy(it.peer_id()));
+    /// Returns whether the last comparison allows the replica on a damaged store to move: the leader has read the region, and
+    /// that store has taken part. A store with a full disk never does, because it does not reach the entry at which the
+    /// others compute their hashes. So the scheduler gives its replica up after the same time as that of a store that is down.
+    fn is_cleared(&self, region: &RegionInfo, damaged: StoreId) -> bool {
+        let Some(recorded) = self.view.cluster.finding(region) else { return false };
+        let finding = &recorded.finding;
+        let is_lost = recorded.duration() > self.config.max_store_down_time.get();
         region.leader_store().is_some_and(|leader| finding.readable.contains(&leader))
-            && healthy.all(|peer| finding.covers(peer.on_store()))
+            && (finding.covers(damaged) || is_lost)
     }
 
     /// Returns whether a store can take the replica on `from` without coming closer to the other replicas. An unfit store
     /// cannot: its learner may never catch up, and would use up the budget of the moves that can finish.
     fn can_take(&self, region: &RegionInfo, from: StoreId, store: &Store) -> bool {
-        self.has_room(region, store)
-            && store.fitness() <= Fitness::Recovering
-            && self.view.keeps_apart(region, from, store.id())
-    }
-
-    fn has_room(&self, region: &RegionInfo, store: &Store) -> bool {
         region.peer_on(store.id()).is_none()
             && self.allows(StoreRole::PeerTarget, store)
             && store.has_room_for(region.size_mib)
+            && store.fitness() <= Fitness::Recovering
+            && self.view.keeps_apart(region, from, store.id())
     }
 
     fn damaged_stores(&self) -> impl Iterator<Item = StoreId> {
