@@ -169,7 +169,7 @@ pub(crate) fn reported(cluster: &Cluster, kind: ProblemKind) -> Option<Assessmen
             "",
         ),
         ProblemKind::RequestsTimeOut => (
-            "Clients get errors, and some writes have an unknown outcome.",
+            "Clients wait for seconds or get errors, and some writes may have an unknown outcome.",
             "Its log says where these slow requests wait. Reduce the load on their keys, or add a store.",
         ),
         ProblemKind::RestartLoop => ("It may stop again.", "Its log says why."),

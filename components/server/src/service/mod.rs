@@ -195,7 +195,12 @@ impl Service {
     fn admit_data(&self, context: &Context, bytes: usize) -> Result<Admitted<'_>, RequestError> {
         self.check_space(context)?;
         let region = RegionId::new(context.region_id);
-        self.write_queue.admit(region, bytes, SystemClock.now()).ok_or(RequestError::Overloaded)
+        let now = SystemClock.now();
+        let admitted = self.write_queue.admit(region, bytes, now);
+        if admitted.is_none() {
+            self.timeouts.record_unserved(context.region_id, now);
+        }
+        admitted.ok_or(RequestError::Overloaded)
     }
 
     /// Checks that a majority of a request's region has space for new data.

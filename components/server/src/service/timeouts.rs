@@ -1,7 +1,8 @@
 //! Notices a region whose requests keep timing out.
 //!
 //! The probes of `status` show that the replicas of a region work. They do not show that clients are served, because a probe
-//! does not wait in the queue of a hot key.
+//! does not wait in the queue of a hot key. A write that the [full queue](super::write_queue) rejects counts too, because its
+//! timeout then passes in the client, between the retries.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -41,9 +42,13 @@ impl Series {
 impl Timeouts {
     /// Records a request whose client has stopped waiting for it after this time.
     pub(super) fn record(&self, region: u64, waited: Duration, now: Instant) {
-        if waited < PATIENCE_MIN {
-            return;
+        if waited >= PATIENCE_MIN {
+            self.record_unserved(region, now);
         }
+    }
+
+    /// Records a request that the store was too slow for.
+    pub(super) fn record_unserved(&self, region: u64, now: Instant) {
         let mut regions = self.0.lock();
         if let Some(series) = regions.get_mut(&region).filter(|series| series.goes_on(now)) {
             series.last = now;
@@ -62,7 +67,7 @@ impl Timeouts {
             series.goes_on(now) && series.last.since(series.first) >= DURATION_MIN
         })?;
         let seconds = now.since(series.first).as_secs();
-        let text = format!("has let requests to region {region} time out for {seconds} s");
+        let text = format!("has not kept up with the requests to region {region} for {seconds} s");
         Some(problem(ProblemKind::RequestsTimeOut, text))
     }
 }
@@ -85,7 +90,7 @@ mod tests {
             timeouts.record(7, Duration::from_secs(5), at(second));
         }
         let text = timeouts.problem(at(140)).unwrap().text;
-        assert_eq!(text, "has let requests to region 7 time out for 40 s");
+        assert_eq!(text, "has not kept up with the requests to region 7 for 40 s");
         assert_eq!(timeouts.problem(at(145)), None);
     }
 }
