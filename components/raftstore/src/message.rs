@@ -293,12 +293,14 @@ pub struct PeerStatus {
 }
 
 /// A hash of a region's data at one log entry.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StateHash {
     /// The index of the entry.
     pub index: u64,
     /// The hash, which is equal on all peers with equal data; `None` if the data cannot be read.
     pub hash: Option<u64>,
+    /// The hash is missing because of an I/O error, so the data may be intact.
+    pub is_read_error: bool,
 }
 
 /// A message from outside to the store itself.

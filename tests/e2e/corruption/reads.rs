@@ -75,6 +75,18 @@ async fn a_store_with_a_bad_sector_gives_its_replicas_away() {
     let visitor = Visitor::start(&fixture);
     mark_bad(&data, "kv/*.blob");
     DiskFault::BadSectors.inject(&data);
+    until("the damage", async || fixture.cluster.store(0).log().contains("is damaged")).await;
+    // The errors may still end, so the comparison must not take this replica for corrupt.
+    let admin = fixture.client.admin();
+    let mut unreadable = 0;
+    for found in fixture.regions().await {
+        let hashed = admin.compare_replicas(&found.region.start_key, &mut [].into()).await.unwrap();
+        assert_eq!(hashed.corrupt().count(), 0, "{hashed:?}");
+        unreadable += hashed.unreadable().count();
+    }
+    assert!(unreadable > 0, "the replicas with bad sectors must wait");
+
+    fixture.cluster.ctl("config set schedulers schedule.max-store-down-time=8s").success();
     fixture.wait_until_empty(0).await;
     visitor.expect_no_long_wait().await;
     assert!(!fixture.cluster.store(0).log().contains("restarting"));

@@ -228,7 +228,7 @@ mod tests {
     fn a_slow_peer_is_not_called_unreadable() {
         let check = |hashes: [Option<u64>; 2]| {
             let replicas = hashes.map(|hash| (Peer::default(), hash)).to_vec();
-            let hashed = Hashed { region: Region::default(), index: 9, replicas };
+            let hashed = Hashed { index: 9, replicas, ..Hashed::default() };
             check_readable(&hashed).map_err(|error| error.to_string())
         };
         assert_eq!(check([Some(0), Some(5)]), Ok(()));

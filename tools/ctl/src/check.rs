@@ -95,7 +95,7 @@ mod tests {
             let region = Region { id: 7, ..Region::default() };
             let peer = |store_id| Peer { id: store_id, store_id };
             let replicas = (1..).map(peer).zip(hashes).collect();
-            compare(&Hashed { region, index: 9, replicas })
+            compare(&Hashed { region, index: 9, replicas, ..Hashed::default() })
         };
         assert_eq!(verdict([Some(5), Some(5), Some(5)]), Verdict::Same);
         let text = "region 7 was not compared on store 2".to_owned();

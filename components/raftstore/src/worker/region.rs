@@ -11,6 +11,7 @@ use proto::metapb::Region;
 use proto::raft_serverpb::{RaftApplyState, RaftMessage, RaftSnapshotData, RegionLocalState};
 use slog::{Logger, debug, error, warn};
 use util::clock::Clock;
+use util::fatal::Fault;
 use util::progress::ProgressTracker;
 use util::worker::{Runner, Tasks};
 
@@ -142,7 +143,9 @@ impl RegionWorker {
                     error!(self.log, "the data of a region cannot be read";
                         "region" => region.get(), "error" => %error);
                 });
-                let found = StateHash { index, hash: hash.ok() };
+                let fault = hash.as_ref().err().and_then(Error::fault);
+                let is_read_error = fault == Some(Fault::Unreadable);
+                let found = StateHash { index, hash: hash.ok(), is_read_error };
                 self.report(Completion::Hashed { region, found });
             }
             RegionTask::CollectSnapshots => {

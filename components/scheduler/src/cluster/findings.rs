@@ -20,12 +20,12 @@ pub struct Finding {
     pub epoch: RegionEpoch,
     /// The stores that have read their whole replica.
     pub readable: Vec<StoreId>,
-    /// The stores that have failed to read their replica.
+    /// The stores whose replica is corrupt. One with an I/O error is in neither list, because its copy may still be good.
     pub unreadable: Vec<StoreId>,
 }
 
 impl Finding {
-    /// Returns whether a store has tried to read its replica.
+    /// Returns whether the comparison has shown what the replica on a store is worth.
     pub(crate) fn covers(&self, store: StoreId) -> bool {
         self.readable.contains(&store) || self.unreadable.contains(&store)
     }

@@ -30,8 +30,8 @@ const PAUSES: u32 = 99;
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 
 /// The number of regions of damaged stores that are compared at a time. A comparison mostly waits: for slow syncs, or for
-/// many seconds if a store with a full disk never delivers its hash.
-const CONCURRENT_MAX: usize = 16;
+/// many seconds if a store with a full disk never delivers its hash. A store queues eight hashes, and the passes need one.
+const CONCURRENT_MAX: usize = 7;
 
 type Outcome<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
@@ -93,7 +93,7 @@ impl Comparer {
         Ok(Some(Finding {
             epoch: hashed.region.epoch(),
             readable: hashed.readable().map(|(peer, _)| peer.on_store()).collect(),
-            unreadable: hashed.unreadable().map(|peer| peer.on_store()).collect(),
+            unreadable: hashed.corrupt().map(|peer| peer.on_store()).collect(),
         }))
     }
 

@@ -110,8 +110,8 @@ impl Context<'_> {
     }
 
     /// Returns whether the last comparison allows the replica on a damaged store to move: the leader has read the region, and
-    /// that store has taken part. A store with a full disk never does, because it does not reach the entry at which the
-    /// others compute their hashes. So the scheduler gives its replica up after the same time as that of a store that is down.
+    /// that replica is equal or corrupt. A store with a full disk or with I/O errors may never show either. So the scheduler
+    /// gives its replica up after the same time as that of a store that is down.
     fn is_cleared(&self, region: &RegionInfo, damaged: StoreId) -> bool {
         let Some(recorded) = self.view.cluster.finding(region) else { return false };
         let finding = &recorded.finding;

@@ -29,7 +29,7 @@ use raft::StateRole;
 use raft::progress::ProgressState as FollowerState;
 use raftstore::{
     Admin, AdminResponse, Command, CommandResponse, CommandResult, Header, PeerStatus,
-    PeerStatusResult, Probed, RegionError, RegionTraffic, ReplicaPage, StateHash,
+    PeerStatusResult, Probed, RegionError, RegionTraffic, ReplicaPage,
 };
 use server_common::limiter::Bounded;
 use tonic::{Request, Response, Status, Streaming};
@@ -217,7 +217,7 @@ impl TinyKvExt for Service {
     ) -> RpcResult<RegionStateResponse> {
         let id = RegionId::new(request.into_inner().region_id);
         if let Some(status) = self.peer_status(id).await? {
-            let hash = status.hash.unwrap_or(StateHash { index: 0, hash: None });
+            let hash = status.hash.unwrap_or_default();
             return Ok(Response::new(RegionStateResponse {
                 region_error: None,
                 region: Some(status.region),
@@ -231,6 +231,7 @@ impl TinyKvExt for Service {
                 hash_index: hash.index,
                 hash: hash.hash.unwrap_or_default(),
                 hash_progress: status.hash_progress.unwrap_or_default(),
+                is_read_error: hash.is_read_error,
             }));
         }
         let mut response = RegionStateResponse::default();

@@ -225,7 +225,7 @@ impl Admin {
             check_error(response.error)?;
             let region = Region::clone(&region);
             let replicas = region.peers.iter().map(|peer| (*peer, None)).collect();
-            Ok(Hashed { region, index: response.index, replicas })
+            Ok(Hashed { region, index: response.index, replicas, read_errors: Vec::new() })
         };
         let mut hashed = self.requests.run("compare the replicas", propose).await?;
         self.collect_hashes(&mut hashed, unresponsive).await;
@@ -364,7 +364,7 @@ impl Admin {
 }
 
 /// The hashes of the replicas of a region.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Hashed {
     /// The region.
     pub region: Region,
@@ -372,6 +372,8 @@ pub struct Hashed {
     pub index: u64,
     /// The hash of each peer. `None` if the peer did not report it in time; zero if its data cannot be read.
     pub replicas: Vec<(Peer, Option<u64>)>,
+    /// The peers whose hash is zero because of an I/O error, which may pass.
+    pub read_errors: Vec<Peer>,
 }
 
 impl Hashed {
@@ -386,6 +388,10 @@ impl Hashed {
             }
             self.index = state.hash_index;
             self.replicas.iter_mut().for_each(|(_, hash)| *hash = None);
+            self.read_errors.clear();
+        }
+        if state.hash_index == self.index && state.is_read_error {
+            self.read_errors.push(peer);
         }
         if let Some((_, hash)) = self.replicas.iter_mut().find(|(it, _)| *it == peer) {
             *hash = (state.hash_index == self.index).then_some(state.hash);
@@ -444,6 +450,11 @@ impl Hashed {
     /// Returns the peers that have failed to read their data.
     pub fn unreadable(&self) -> impl Iterator<Item = Peer> {
         self.replicas.iter().filter(|(_, hash)| *hash == Some(0)).map(|(peer, _)| *peer)
+    }
+
+    /// Returns the peers that will never be able to read their data.
+    pub fn corrupt(&self) -> impl Iterator<Item = Peer> {
+        self.unreadable().filter(|peer| !self.read_errors.contains(peer))
     }
 }
 
