@@ -261,10 +261,9 @@ async fn a_store_with_a_corrupt_snapshot_gives_its_replicas_away() {
     drop(engines);
 
     fixture.cluster.start_store(0);
-    fixture.wait_for_advice("add a store").await;
-    fixture.cluster.add_store();
-    // The replica without data takes part in no comparison, so it goes only when it counts as lost.
     let damaged = fixture.store_id(0).await;
+    fixture.add_store_as_advised(damaged).await;
+    // The replica without data takes part in no comparison, so it goes only when it counts as lost.
     until("the other replicas have moved", async || fixture.peers().await[&damaged] == 1).await;
     fixture.cluster.ctl("config set schedulers schedule.max-store-down-time=8s").success();
     fixture.rescue(0, false).await;
