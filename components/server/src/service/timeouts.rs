@@ -74,7 +74,31 @@ impl Timeouts {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use engine::{Layout, MemoryEngine};
+    use proto::kvrpcpb::Context;
+    use storage::{Kv, Limits, Standalone};
+    use util::clock::{Clock as _, SystemClock};
+
     use super::*;
+    use crate::service::Service;
+
+    #[test]
+    fn a_write_that_is_rejected_for_overload_begins_a_series() {
+        let storage = Standalone::unsynced(Arc::new(MemoryEngine::new(Layout::Kv))).unwrap();
+        let service = Service::detached(Arc::new(Kv::new(Arc::new(storage), Limits::default())));
+        let context = Context { region_id: 7, ..Context::default() };
+        let _large = service.admit_data(&context, 1 << 30).unwrap();
+        assert!(service.admit_data(&context, 1).is_err());
+
+        // These alone would be too short a series.
+        let rejected = SystemClock.now();
+        for seconds in [10, 20, 30] {
+            service.timeouts.record_unserved(7, rejected + Duration::from_secs(seconds));
+        }
+        assert!(service.timeouts.problem(rejected + DURATION_MIN).is_some());
+    }
 
     #[test]
     fn only_a_long_series_of_timeouts_in_one_region_is_a_problem() {

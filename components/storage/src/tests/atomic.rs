@@ -20,7 +20,7 @@ use crate::txn::{
     AcquireLocks, Arrivals, Atomic, CheckStatus, Commit, Count, Evaluated, Get, GetVersioned,
     Mutation, Rollback, TxnStatus, Validate, Validated,
 };
-use crate::{Error, KeyError, Kv, Limits, Result};
+use crate::{Error, KeyError, Kv, Limits, RequestContext, Result};
 
 /// A request that a test polls.
 type Request<'a, T> = Pin<Box<dyn Future<Output = Result<T>> + 'a>>;
@@ -107,13 +107,17 @@ fn a_failed_condition_waits_for_the_write_that_it_saw() {
 }
 
 /// Returns the check of a client that has lost the response to the operation with this id.
-fn check<'a>(builder: &'a Builder, id: u64, key: &'static str) -> Request<'a, TxnStatus> {
-    let check = CheckStatus {
+fn lost_response(id: u64, key: &'static str) -> CheckStatus {
+    CheckStatus {
         primary: key.into(),
         lock_ts: id.into(),
         current_ts: Timestamp::MAX,
         ..CheckStatus::default()
-    };
+    }
+}
+
+fn check<'a>(builder: &'a Builder, id: u64, key: &'static str) -> Request<'a, TxnStatus> {
+    let check = lost_response(id, key);
     Box::pin(async {
         builder.kv.check_status_in_group((&Context::default()).into(), check, None).await
     })
@@ -187,6 +191,38 @@ fn a_check_of_a_locked_key_removes_the_lock() {
     assert_eq!(builder.conflicts(prewrite(1, &[put(b"k", b"v")])).unwrap(), []);
     assert_eq!(wait(check(&builder, 1, "k")).unwrap(), TxnStatus::Expired);
     assert_eq!(result(start(&builder, 2, add("k"))).sums, [1]);
+}
+
+#[test]
+fn an_operation_does_not_fail_for_the_memory_of_the_check_that_leads_it() {
+    let (builder, _) = store();
+    commit(&builder, 1, 2, &[put(b"k", b"v")]);
+    let holder = builder.kv.pipeline.latches.try_acquire(keys(&[b"k"])).unwrap();
+    let region = Context::default();
+    let no_memory = |_: usize| false;
+    let context = RequestContext::new(&region, &no_memory);
+    let leader = builder.kv.check_status_in_group(context, lost_response(3, "k"), None);
+    let leader: Request<'_, _> = waiting(Box::pin(leader));
+    let member = waiting(start(&builder, 4, if_missing("k", add("j"))));
+    drop(holder);
+    mark::reset();
+    assert_eq!(wait(leader).unwrap(), TxnStatus::NeverSeen);
+    assert_eq!(mark::hits("an atomic operation joins a group"), 1);
+    assert!(result(member).failed.is_some());
+}
+
+#[test]
+fn requests_that_are_dropped_at_their_deadline_leave_the_queue_of_their_key() {
+    let (builder, _) = store();
+    let holder = builder.kv.pipeline.latches.try_acquire(keys(&[b"k"])).unwrap();
+    let first = waiting(start(&builder, 1, add("k")));
+    drop(waiting(start(&builder, 2, add("k"))));
+    drop(waiting(check(&builder, 3, "k")));
+    let last = waiting(start(&builder, 3, add("k")));
+    assert_eq!(builder.kv.pipeline.latches.commands(), 3);
+    drop(holder);
+    assert_eq!([result(first).sums, result(last).sums], [[1], [2]]);
+    assert_eq!(builder.storage.writes(), 1);
 }
 
 #[test]
