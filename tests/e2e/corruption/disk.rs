@@ -1,8 +1,11 @@
 //! A bit flips while a disk is almost full. These tests mount a file system, which needs root.
 
 use test_support::cluster::{Cluster, SmallDisk};
+use test_support::wait::{eventually, until};
+use tinykv_client::error::Cause;
 
-use super::{SCRUB, Visitor, fill, settings};
+use super::{ROWS, SCRUB, Visitor, fill, settings};
+use crate::fixture::{key, value};
 
 /// The first store has the small disk, and `damaged` is the index of the store on which a bit flips.
 async fn flip_bit_beside_almost_full_disk(stores: usize, damaged: usize) {
@@ -49,4 +52,56 @@ async fn a_damaged_store_with_little_space_gives_its_replicas_away() {
     for stores in [3, 4] {
         flip_bit_beside_almost_full_disk(stores, 0).await;
     }
+}
+
+/// Damaged stores do not compact, so this happens when the administrator is late.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn two_damaged_stores_whose_disks_have_filled_up_are_rescued_by_adding_stores() {
+    let mut cluster = Cluster::start(0, &settings(&[SCRUB, "reserve=32MiB"]));
+    let mount = |name| SmallDisk::mount(cluster.home().join(name), "1g");
+    let disks =
+        ["store0", "store1"].map(|it| mount(it).expect("only root can mount a file system"));
+    for _ in 0..3 {
+        cluster.add_store();
+    }
+    let (mut fixture, rows) = fill(cluster, 3).await;
+    let client = fixture.client.clone();
+    let write_all_regions = async || {
+        for row in (0..ROWS).step_by(20) {
+            client.put(key(row), value(row)).await?;
+        }
+        Ok::<_, tinykv_client::Error>(())
+    };
+    for index in 0..2 {
+        fixture.corrupt_any(index).await;
+        until("the damage", async || fixture.cluster.store(index).log().contains("is damaged"))
+            .await;
+    }
+
+    // The first store drops entries, and falls behind. When the second one is full too, the writes stop.
+    disks[0].fill_up_to(40 << 20);
+    until("a full disk", async || fixture.cluster.store(0).log().contains("almost full")).await;
+    until("writes without the first store", async || write_all_regions().await.is_ok()).await;
+    disks[1].fill_up_to(40 << 20);
+    let error = eventually("a rejection", async || write_all_regions().await.err()).await;
+    assert!(matches!(error.cause(), Cause::DiskFull(_)), "{error}");
+
+    fixture.wait_for_advice("add a store").await;
+    for _ in 0..2 {
+        fixture.cluster.add_store();
+    }
+    until("writes", async || write_all_regions().await.is_ok()).await;
+
+    // A replica that lags cannot be compared, so the administrator frees some space, as `status` advises.
+    fixture.wait_for_advice("free space on its disk").await;
+    for disk in &disks {
+        disk.resize("2g");
+    }
+    for index in 0..2 {
+        fixture.wait_until_empty(index).await;
+    }
+    fixture.expect(&rows).await;
+    fixture.expect_equal_replicas().await;
+    // The directory of the cluster cannot be deleted while the disks are mounted in it.
+    drop(disks);
 }

@@ -86,6 +86,7 @@ async fn a_store_with_a_bad_sector_gives_its_replicas_away() {
     }
     assert!(unreadable > 0, "the replicas with bad sectors must wait");
 
+    fixture.wait_for_advice("cannot be compared").await;
     fixture.cluster.ctl("config set schedulers schedule.max-store-down-time=8s").success();
     fixture.wait_until_empty(0).await;
     visitor.expect_no_long_wait().await;

@@ -72,13 +72,15 @@ impl Context<'_> {
         self.damaged_stores().flat_map(due_on).map(RegionInfo::id).collect()
     }
 
-    /// Returns the damaged stores whose replicas cannot all move without an administrator, with the reason and the advice.
+    /// Returns the damaged stores whose replicas cannot all move now, with the reason and the advice.
     pub(super) fn evacuation_obstacles(&self) -> BTreeMap<StoreId, String> {
         let obstacle = |store: StoreId| {
             let regions = || self.view.cluster.regions.on_store(store);
-            // Reads of such a region fail, so it is the more urgent of the two.
-            let unreadable = regions().find_map(|region| self.unreadable_leader(region));
-            let found = unreadable.or_else(|| regions().find_map(|it| self.no_target(it, store)));
+            // The most urgent obstacle comes first. Reads fail in a region whose leader cannot read it.
+            let found = regions()
+                .find_map(|region| self.unreadable_leader(region))
+                .or_else(|| regions().find_map(|region| self.no_target(region, store)))
+                .or_else(|| regions().find_map(|region| self.uncompared(region, store)));
             Some((store, found?))
         };
         self.damaged_stores().filter_map(obstacle).collect()
@@ -106,6 +108,23 @@ impl Context<'_> {
         Some(format!(
             "no other store can take its replica of region {}; add a store{place}, or else replace the disk",
             region.id()
+        ))
+    }
+
+    fn uncompared(&self, region: &RegionInfo, damaged: StoreId) -> Option<String> {
+        let recorded = self.view.cluster.finding(region)?;
+        // A single comparison may fail for any reason, such as an election.
+        if recorded.duration().is_zero()
+            || self.is_cleared(region, damaged)
+            || recorded.finding.covers(damaged)
+        {
+            return None;
+        }
+        Some(format!(
+            "its replica of region {} cannot be compared, and may be the last good copy; free space on its disk if that is \
+             full, or else the replica moves uncompared after {}",
+            region.id(),
+            self.config.max_store_down_time
         ))
     }
 
