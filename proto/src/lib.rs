@@ -76,9 +76,11 @@ pub mod ids;
 pub mod lists;
 pub mod region;
 pub mod replacement;
+mod replica_hash;
 pub mod timestamp;
 
 pub use ids::{PeerId, RegionId, StoreId};
+pub use replica_hash::ReplicaHash;
 pub use timestamp::Timestamp;
 
 /// The metadata key with which a store marks the status of an RPC that it has not executed. The

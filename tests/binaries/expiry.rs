@@ -11,7 +11,8 @@ use tinykv_client::{Client, Swap};
 /// Returns the number of records in all column families of the first region.
 async fn records(client: &Client) -> u64 {
     let hashed = client.admin().hash_replicas(b"", &mut BTreeSet::new()).await.unwrap();
-    hashed.replicas[0].1.unwrap() & u64::from(u32::MAX)
+    let (_, hash) = hashed.readable().next().unwrap();
+    hash & u64::from(u32::MAX)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

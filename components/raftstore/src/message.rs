@@ -12,7 +12,7 @@ use proto::eraftpb::ConfChangeType;
 use proto::metapb::{Peer, Region, RegionEpoch};
 use proto::raft_cmdpb::MergeRequest;
 use proto::raft_serverpb::{RaftMessage, RaftTruncatedState};
-use proto::{PeerId, RegionId};
+use proto::{PeerId, RegionId, ReplicaHash};
 use util::fatal::Fatal;
 use util::reply::{Abandoned, Reply};
 
@@ -293,14 +293,12 @@ pub struct PeerStatus {
 }
 
 /// A hash of a region's data at one log entry.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StateHash {
-    /// The index of the entry.
+    /// The index of the entry. It is zero for a peer whose snapshot is corrupt, which applies no entries.
     pub index: u64,
-    /// The hash, which is equal on all peers with equal data; `None` if the data cannot be read.
-    pub hash: Option<u64>,
-    /// The hash is missing because of an I/O error, so the data may be intact.
-    pub is_read_error: bool,
+    /// The hash, or the reason why there is none.
+    pub hash: ReplicaHash,
 }
 
 /// A message from outside to the store itself.

@@ -144,9 +144,16 @@ async fn the_disks_of_two_damaged_stores_are_replaced_in_place() {
 async fn a_region_that_its_leader_cannot_read_waits_for_another_leader() {
     let (mut fixture, rows) = start(3, &[SCRUB]).await;
     fixture.cluster.ctl("config set schedulers schedule.leader-schedule-limit=0").success();
-    // All stores are damaged, so none gives up its leaders. But only one of them cannot read the first rows.
+    // All stores are damaged, so none gives up its leaders. But only one of them cannot read the first rows. The bits flip
+    // while the stores are down, because a running store may have the rows in its cache.
     for (index, row) in [(0, 10), (1, ROWS - 10), (2, ROWS / 2)] {
+        fixture.cluster.kill_store(index);
         fixture.corrupt(index, row);
+    }
+    for index in 0..3 {
+        fixture.cluster.start_store(index);
+    }
+    for index in 0..3 {
         until("the damage", async || fixture.cluster.store(index).log().contains("is damaged"))
             .await;
     }
@@ -261,12 +268,7 @@ async fn a_store_with_a_corrupt_snapshot_gives_its_replicas_away() {
     drop(engines);
 
     fixture.cluster.start_store(0);
-    let damaged = fixture.store_id(0).await;
-    fixture.add_store_as_advised(damaged).await;
-    // The replica without data takes part in no comparison, so it goes only when it counts as lost.
-    until("the other replicas have moved", async || fixture.peers().await[&damaged] == 1).await;
-    fixture.cluster.ctl("config set schedulers schedule.max-store-down-time=8s").success();
-    fixture.rescue(0, false).await;
+    fixture.rescue(0, true).await;
     assert!(fixture.cluster.store(0).log().contains("a snapshot cannot be installed"));
     fixture.expect(&rows).await;
     fixture.expect_equal_replicas().await;
@@ -281,8 +283,11 @@ async fn a_single_store_with_a_corrupt_block_serves_its_other_keys() {
     fixture.client.raw().put("zebra", value(ROWS)).await.unwrap();
     fixture.cluster.stop_store(0);
     fixture.cluster.start_store(0);
+    // A running store may have the rows in its cache.
+    fixture.cluster.kill_store(0);
     fixture.corrupt(0, 10);
     fixture.corrupt(0, ROWS);
+    fixture.cluster.start_store(0);
 
     fixture.wait_for_problem("repair-blocked").await;
     // The store looks at the old value before it decides whether to ingest such a large one.

@@ -222,17 +222,19 @@ fn table_of(session: &Session, regions: impl IntoIterator<Item = Region>) -> Out
 
 #[cfg(test)]
 mod tests {
+    use proto::ReplicaHash::{self, Computed, Corrupt};
+
     use super::*;
 
     #[test]
     fn a_slow_peer_is_not_called_unreadable() {
-        let check = |hashes: [Option<u64>; 2]| {
+        let check = |hashes: [Option<ReplicaHash>; 2]| {
             let replicas = hashes.map(|hash| (Peer::default(), hash)).to_vec();
             let hashed = Hashed { index: 9, replicas, ..Hashed::default() };
             check_readable(&hashed).map_err(|error| error.to_string())
         };
-        assert_eq!(check([Some(0), Some(5)]), Ok(()));
-        assert!(check([Some(0), None]).unwrap_err().contains("can read its data"));
+        assert_eq!(check([Some(Corrupt), Some(Computed(5))]), Ok(()));
+        assert!(check([Some(Corrupt), None]).unwrap_err().contains("can read its data"));
         assert!(check([None, None]).unwrap_err().contains("in time"));
     }
 }

@@ -85,26 +85,30 @@ fn compare(hashed: &Hashed) -> Verdict {
 
 #[cfg(test)]
 mod tests {
+    use proto::ReplicaHash::{self, Computed, Corrupt, ReadError};
     use proto::metapb::{Peer, Region};
 
     use super::*;
 
     #[test]
     fn replicas_are_equal_only_if_all_respond_with_the_same_hash() {
-        let verdict = |hashes: [Option<u64>; 3]| {
+        let verdict = |hashes: [Option<ReplicaHash>; 3]| {
             let region = Region { id: 7, ..Region::default() };
             let peer = |store_id| Peer { id: store_id, store_id };
             let replicas = (1..).map(peer).zip(hashes).collect();
-            compare(&Hashed { region, index: 9, replicas, ..Hashed::default() })
+            compare(&Hashed { region, index: 9, replicas })
         };
-        assert_eq!(verdict([Some(5), Some(5), Some(5)]), Verdict::Same);
+        let five = Some(Computed(5));
+        assert_eq!(verdict([five, five, five]), Verdict::Same);
         let text = "region 7 was not compared on store 2".to_owned();
-        assert_eq!(verdict([Some(5), None, Some(5)]), Verdict::Incomplete(text));
+        assert_eq!(verdict([five, None, five]), Verdict::Incomplete(text));
         let text = "region 7 differs at entry 9: store 1 cannot read its data";
-        let Verdict::Different(found) = verdict([Some(0), Some(0), Some(0)]) else { panic!() };
+        let Verdict::Different(found) = verdict([Some(Corrupt), Some(ReadError), five]) else {
+            panic!()
+        };
         assert!(found.starts_with(text), "{found}");
         let text = "region 7 differs at entry 9: store 1 has 5 records (checksum 00000000), store 2 has not responded, \
                     store 3 has 6 records (checksum 00000000)";
-        assert_eq!(verdict([Some(5), None, Some(6)]), Verdict::Different(text.to_owned()));
+        assert_eq!(verdict([five, None, Some(Computed(6))]), Verdict::Different(text.to_owned()));
     }
 }

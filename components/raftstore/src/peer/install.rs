@@ -1,5 +1,6 @@
 //! Installing a snapshot. [`crate::storage`] describes the protocol.
 
+use proto::ReplicaHash;
 use proto::metapb::{Peer as PeerRecord, Region};
 use raft::Storage as _;
 use slog::{error, info};
@@ -7,6 +8,7 @@ use slog::{error, info};
 use super::Peer;
 use crate::context::{Context, Outgoing};
 use crate::error::Result;
+use crate::message::StateHash;
 use crate::peer::stage::Stage;
 use crate::state::ApplyingState;
 use crate::storage::PeerStorage;
@@ -62,6 +64,8 @@ impl Peer {
             // The log is already replaced and the snapshot may be acknowledged, so the peer cannot return to its
             // old state.
             self.stage = Stage::Broken;
+            // The scheduler moves a replica of a damaged store only when a comparison has shown what it is worth.
+            self.hash = Some(StateHash { index: 0, hash: ReplicaHash::Corrupt });
             return None;
         }
         let index = self.storage().applied_index();

@@ -11,6 +11,7 @@ use util::ticker::Schedule;
 
 use super::Peer;
 use super::log_gc::CompactMode;
+use super::stage::Stage;
 use crate::config::Ticks;
 use crate::context::{Context, Outgoing};
 use crate::message::{Admin, Command, CommandResult, Header};
@@ -28,7 +29,7 @@ pub(crate) enum PeerTick {
 /// An upper bound of the unflushed bytes of an engine.
 const UNFLUSHED_BYTES_MAX: u64 = 1 << 30;
 
-/// A peer without a vote asks the scheduler whether it is still a member after this many election timeouts without a leader.
+/// A peer that cannot campaign asks the scheduler whether it is still a member after this many election timeouts without a leader.
 const LEARNER_ELECTIONS: u64 = 5;
 
 /// The counters of the periodic tasks.
@@ -221,11 +222,12 @@ impl Peer {
             return;
         }
         self.periodic.leaderless_ticks += 1;
-        // A removed voter learns of its removal when it campaigns. A learner never campaigns, and a peer without data does
-        // not even know whom to ask. Meanwhile it keeps its range from other regions, and its store from being removed.
+        // A removed voter learns of its removal when it campaigns. A learner or a broken peer never campaigns, and a peer
+        // without data does not even know whom to ask. Meanwhile it keeps its range from other regions, and its store from
+        // being removed.
         let is_voter = self.region().voters().any(|voter| *voter == self.own);
         let mut patience = context.ticks.leader_missing;
-        if !is_voter {
+        if !is_voter || matches!(self.stage, Stage::Broken) {
             patience = patience.min(LEARNER_ELECTIONS * u64::from(context.config.election_ticks));
         }
         if self.periodic.leaderless_ticks >= patience {

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use engine::{Cf, Durability, Engines, KeyRange, Snapshot as EngineSnapshot, WriteBatch};
 use prost::Message;
-use proto::RegionId;
 use proto::eraftpb::{Entry, Snapshot};
 use proto::metapb::Region;
 use proto::raft_serverpb::{RaftApplyState, RaftMessage, RaftSnapshotData, RegionLocalState};
+use proto::{RegionId, ReplicaHash};
 use slog::{Logger, debug, error, warn};
 use util::clock::Clock;
 use util::fatal::Fault;
@@ -137,15 +137,7 @@ impl RegionWorker {
             }
             RegionTask::Hash { index, data } => {
                 let region = data.region.region_id();
-                // A hash is computed to find corrupt data, so an error does not stop the store.
-                let hash = hash::of(&*data.snapshot, &data.region, &self.scan_progress);
-                let hash = hash.inspect_err(|error| {
-                    error!(self.log, "the data of a region cannot be read";
-                        "region" => region.get(), "error" => %error);
-                });
-                let fault = hash.as_ref().err().and_then(Error::fault);
-                let is_read_error = fault == Some(Fault::Unreadable);
-                let found = StateHash { index, hash: hash.ok(), is_read_error };
+                let found = StateHash { index, hash: self.hash(&*data.snapshot, &data.region) };
                 self.report(Completion::Hashed { region, found });
             }
             RegionTask::CollectSnapshots => {
@@ -155,6 +147,21 @@ impl RegionWorker {
             }
         }
         Ok(())
+    }
+
+    /// A hash is computed to find corrupt data, so an error does not stop the store.
+    fn hash(&self, data: &dyn engine::Snapshot, region: &Region) -> ReplicaHash {
+        let error = match hash::of(data, region, &self.scan_progress) {
+            Ok(hash) => return ReplicaHash::Computed(hash),
+            Err(error) => error,
+        };
+        error!(self.log, "the data of a region cannot be read";
+            "region" => region.id, "error" => %error);
+        if error.fault() == Some(Fault::Unreadable) {
+            ReplicaHash::ReadError
+        } else {
+            ReplicaHash::Corrupt
+        }
     }
 
     /// Builds a snapshot of the applied state. Returns `None` if the region has no data, or is removed.

@@ -217,9 +217,7 @@ impl TinyKvExt for Service {
     ) -> RpcResult<RegionStateResponse> {
         let id = RegionId::new(request.into_inner().region_id);
         if let Some(status) = self.peer_status(id).await? {
-            let hash = status.hash.unwrap_or_default();
-            return Ok(Response::new(RegionStateResponse {
-                region_error: None,
+            let mut response = RegionStateResponse {
                 region: Some(status.region),
                 peer_state: PeerState::Normal.into(),
                 peer: Some(status.peer),
@@ -228,11 +226,13 @@ impl TinyKvExt for Service {
                 committed_index: status.raft.committed,
                 applied_index: status.raft.applied,
                 approximate_size: status.size.unwrap_or_default(),
-                hash_index: hash.index,
-                hash: hash.hash.unwrap_or_default(),
                 hash_progress: status.hash_progress.unwrap_or_default(),
-                is_read_error: hash.is_read_error,
-            }));
+                ..RegionStateResponse::default()
+            };
+            if let Some(found) = status.hash {
+                response.set_replica_hash(found.index, found.hash);
+            }
+            return Ok(Response::new(response));
         }
         let mut response = RegionStateResponse::default();
         match raftstore::state::region_state(&*self.store()?.kv, id) {

@@ -25,7 +25,7 @@ use proto::tinykvext::{
     RaftStateResponse, RegionStateRequest, RegionStateResponse, StoreLoadRequest,
     StoreLoadResponse, TransferLeaderRequest,
 };
-use proto::{RegionId, StoreId};
+use proto::{RegionId, ReplicaHash, StoreId};
 use util_core::Rng;
 use util_core::clock::Clock;
 
@@ -225,7 +225,7 @@ impl Admin {
             check_error(response.error)?;
             let region = Region::clone(&region);
             let replicas = region.peers.iter().map(|peer| (*peer, None)).collect();
-            Ok(Hashed { region, index: response.index, replicas, read_errors: Vec::new() })
+            Ok(Hashed { region, index: response.index, replicas })
         };
         let mut hashed = self.requests.run("compare the replicas", propose).await?;
         self.collect_hashes(&mut hashed, unresponsive).await;
@@ -370,10 +370,8 @@ pub struct Hashed {
     pub region: Region,
     /// The index of the log entry.
     pub index: u64,
-    /// The hash of each peer. `None` if the peer did not report it in time; zero if its data cannot be read.
-    pub replicas: Vec<(Peer, Option<u64>)>,
-    /// The peers whose hash is zero because of an I/O error, which may pass.
-    pub read_errors: Vec<Peer>,
+    /// The hash of each peer, or `None` if the peer did not report it in time.
+    pub replicas: Vec<(Peer, Option<ReplicaHash>)>,
 }
 
 impl Hashed {
@@ -388,20 +386,19 @@ impl Hashed {
             }
             self.index = state.hash_index;
             self.replicas.iter_mut().for_each(|(_, hash)| *hash = None);
-            self.read_errors.clear();
-        }
-        if state.hash_index == self.index && state.is_read_error {
-            self.read_errors.push(peer);
         }
         if let Some((_, hash)) = self.replicas.iter_mut().find(|(it, _)| *it == peer) {
-            *hash = (state.hash_index == self.index).then_some(state.hash);
+            *hash = state.replica_hash(self.index);
         }
         true
     }
 
     /// Returns the peers that have read all their data, with their hashes.
     pub fn readable(&self) -> impl Iterator<Item = (Peer, u64)> {
-        self.replicas.iter().filter_map(|(peer, hash)| Some((*peer, hash.filter(|it| *it != 0)?)))
+        self.replicas.iter().filter_map(|(peer, hash)| match (*hash)? {
+            ReplicaHash::Computed(hash) => Some((*peer, hash)),
+            ReplicaHash::Corrupt | ReplicaHash::ReadError => None,
+        })
     }
 
     /// Returns whether two readable replicas have different data.
@@ -411,14 +408,16 @@ impl Hashed {
 
     /// Returns the peers whose hash has not arrived.
     pub fn missing(&self) -> impl Iterator<Item = Peer> {
-        self.replicas.iter().filter(|(_, hash)| hash.is_none()).map(|(peer, _)| *peer)
+        self.peers_with(None)
     }
 
-    /// Says what each replica of a region that differs has. The lower half of a hash is the number of records.
+    /// Says what each replica of a region that differs has.
     pub fn describe(&self) -> String {
-        let replica = |(peer, hash): &(Peer, Option<u64>)| match hash {
-            Some(0) => format!("store {} cannot read its data", peer.store_id),
-            Some(hash) => {
+        let replica = |(peer, hash): &(Peer, Option<ReplicaHash>)| match hash {
+            Some(ReplicaHash::Corrupt | ReplicaHash::ReadError) => {
+                format!("store {} cannot read its data", peer.store_id)
+            }
+            Some(ReplicaHash::Computed(hash)) => {
                 let records = hash & u64::from(u32::MAX);
                 format!(
                     "store {} has {records} records (checksum {:08x})",
@@ -449,12 +448,16 @@ impl Hashed {
 
     /// Returns the peers that have failed to read their data.
     pub fn unreadable(&self) -> impl Iterator<Item = Peer> {
-        self.replicas.iter().filter(|(_, hash)| *hash == Some(0)).map(|(peer, _)| *peer)
+        self.corrupt().chain(self.peers_with(Some(ReplicaHash::ReadError)))
     }
 
     /// Returns the peers that will never be able to read their data.
     pub fn corrupt(&self) -> impl Iterator<Item = Peer> {
-        self.unreadable().filter(|peer| !self.read_errors.contains(peer))
+        self.peers_with(Some(ReplicaHash::Corrupt))
+    }
+
+    fn peers_with(&self, wanted: Option<ReplicaHash>) -> impl Iterator<Item = Peer> {
+        self.replicas.iter().filter(move |(_, hash)| *hash == wanted).map(|(peer, _)| *peer)
     }
 }
 
