@@ -1,5 +1,6 @@
 //! A bit flips while a disk is almost full. These tests mount a file system, which needs root.
 
+use rpc::Cluster as _;
 use test_support::cluster::{Cluster, SmallDisk};
 use test_support::wait::{eventually, until};
 use tinykv_client::error::Cause;
@@ -57,7 +58,10 @@ async fn a_damaged_store_with_little_space_gives_its_replicas_away() {
 /// Damaged stores do not compact, so this happens when the administrator is late.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn two_damaged_stores_whose_disks_have_filled_up_are_rescued_by_adding_stores() {
-    let mut cluster = Cluster::start(0, &settings(&[SCRUB, "reserve=32MiB"]));
+    let mut settings = settings(&[SCRUB, "reserve=32MiB"]);
+    // A log allocates the size of its write buffer in advance, so each flush of a large one would make room for a moment.
+    settings.store.extend(["engine.raft.write-buffer=1MiB", "engine.kv.write-buffer=4MiB"]);
+    let mut cluster = Cluster::start(0, &settings);
     let mount = |name| SmallDisk::mount(cluster.home().join(name), "1g");
     let disks =
         ["store0", "store1"].map(|it| mount(it).expect("only root can mount a file system"));
@@ -80,8 +84,17 @@ async fn two_damaged_stores_whose_disks_have_filled_up_are_rescued_by_adding_sto
 
     // The first store drops entries, and falls behind. When the second one is full too, the writes stop.
     disks[0].fill_up_to(40 << 20);
-    until("a full disk", async || fixture.cluster.store(0).log().contains("almost full")).await;
-    until("writes without the first store", async || write_all_regions().await.is_ok()).await;
+    let [full, intact] = [fixture.store_id(0).await, fixture.store_id(2).await];
+    for found in fixture.regions().await {
+        let applied = async |store: u64| {
+            let state = client.admin().region_state(store.into(), found.region.region_id()).await;
+            state.unwrap().applied_index
+        };
+        until("the first store lags", async || {
+            write_all_regions().await.is_ok() && applied(full).await + 20 < applied(intact).await
+        })
+        .await;
+    }
     disks[1].fill_up_to(40 << 20);
     let error = eventually("a rejection", async || write_all_regions().await.err()).await;
     assert!(matches!(error.cause(), Cause::DiskFull(_)), "{error}");

@@ -112,12 +112,10 @@ impl Context<'_> {
     }
 
     fn uncompared(&self, region: &RegionInfo, damaged: StoreId) -> Option<String> {
-        let recorded = self.view.cluster.finding(region)?;
-        // A single comparison may fail for any reason, such as an election.
-        if recorded.duration().is_zero()
-            || self.is_cleared(region, damaged)
-            || recorded.finding.covers(damaged)
-        {
+        let finding = &self.view.cluster.finding(region)?.finding;
+        // A comparison that has failed as a whole, for example in an election, says nothing about this replica.
+        let is_left_out = !finding.readable.is_empty() && !finding.covers(damaged);
+        if !is_left_out || self.is_cleared(region, damaged) {
             return None;
         }
         Some(format!(
