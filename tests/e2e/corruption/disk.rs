@@ -6,7 +6,7 @@ use test_support::wait::{eventually, until};
 use tinykv_client::error::Cause;
 
 use super::{ROWS, SCRUB, Visitor, fill, settings};
-use crate::fixture::{key, value};
+use crate::fixture::key;
 
 /// The first store has the small disk, and `damaged` is the index of the store on which a bit flips.
 async fn flip_bit_beside_almost_full_disk(stores: usize, damaged: usize) {
@@ -70,9 +70,11 @@ async fn two_damaged_stores_whose_disks_have_filled_up_are_rescued_by_adding_sto
     }
     let (mut fixture, rows) = fill(cluster, 3).await;
     let client = fixture.client.clone();
+    let regions = fixture.regions().await;
+    // These values are too small to make a region split.
     let write_all_regions = async || {
         for row in (0..ROWS).step_by(20) {
-            client.put(key(row), value(row)).await?;
+            client.raw().put(key(row), "raw").await?;
         }
         Ok::<_, tinykv_client::Error>(())
     };
@@ -85,7 +87,7 @@ async fn two_damaged_stores_whose_disks_have_filled_up_are_rescued_by_adding_sto
     // The first store drops entries, and falls behind. When the second one is full too, the writes stop.
     disks[0].fill_up_to(40 << 20);
     let [full, intact] = [fixture.store_id(0).await, fixture.store_id(2).await];
-    for found in fixture.regions().await {
+    for found in regions {
         let applied = async |store: u64| {
             let state = client.admin().region_state(store.into(), found.region.region_id()).await;
             state.unwrap().applied_index

@@ -48,11 +48,16 @@ impl ClusterView<'_> {
 
     /// Returns whether the peer on `store` may be replaced.
     ///
-    /// Replacing an unreliable peer is always allowed if the region has a quorum without it.
+    /// A replacement needs only the current majority, so it is allowed without a spare peer if there is nothing to wait for:
+    /// the peer itself is unreliable, or it and all unreliable peers are on damaged stores. Such a peer may lag for as long as
+    /// its disk is full, while the disk on which the region then depends is filling up too.
     pub fn may_replace_peer(self, region: &RegionInfo, store: StoreId) -> bool {
         let reliable = self.reliable_stores(region);
-        let works_without_it = !reliable.contains(&store)
-            && region.meta.has_majority(|peer| reliable.contains(&peer.on_store()));
-        works_without_it || self.may_add_peer(region)
+        let has_majority = region.meta.has_majority(|peer| reliable.contains(&peer.on_store()));
+        let unreliable = region.stores().filter(|other| !reliable.contains(other));
+        let are_all_damaged =
+            unreliable.chain([store]).all(|it| self.cluster.stores.is_damaged(it));
+        let cannot_wait = !reliable.contains(&store) || are_all_damaged;
+        (has_majority && cannot_wait) || self.may_add_peer(region)
     }
 }
