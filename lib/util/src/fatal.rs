@@ -6,6 +6,20 @@
 use std::fmt::Display;
 use std::io;
 
+use rustix::io::Errno;
+
+/// The errors with which a read says that the disk has failed, and not that a path or a permission is wrong. Local disks
+/// report `EIO`. The others come from network file systems, and from devices that have gone.
+const READ_FAILURES: [Errno; 7] = [
+    Errno::IO,
+    Errno::TIMEDOUT,
+    Errno::STALE,
+    Errno::NOTCONN,
+    Errno::HOSTDOWN,
+    Errno::NXIO,
+    Errno::NODEV,
+];
+
 /// A fault of the disk that needs its own reaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
@@ -21,6 +35,20 @@ impl Fault {
     /// Returns the fault behind a failed write.
     pub fn of_write(error: &io::Error) -> Option<Fault> {
         (error.kind() == io::ErrorKind::StorageFull).then_some(Fault::Full)
+    }
+
+    /// Returns the fault behind a failed read.
+    pub fn of_read(error: &io::Error) -> Option<Fault> {
+        READ_FAILURES.contains(&Errno::from_io_error(error)?).then_some(Fault::Unreadable)
+    }
+
+    /// Like [`of_read`](Self::of_read), for a library that passes on only the operating system's text of the error.
+    pub fn of_read_message(message: &str) -> Option<Fault> {
+        let is_named = |errno: &Errno| {
+            let text = errno.to_string();
+            text.split_once(" (os error").is_some_and(|(text, _)| message.contains(text))
+        };
+        READ_FAILURES.iter().any(is_named).then_some(Fault::Unreadable)
     }
 }
 
@@ -50,5 +78,23 @@ impl From<String> for Fatal {
 impl From<&str> for Fatal {
     fn from(reason: &str) -> Self {
         reason.to_owned().into()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_read_that_a_network_disk_fails_is_a_fault_of_the_disk() {
+        for (errno, text, fault) in [
+            (Errno::IO, "Input/output error", Some(Fault::Unreadable)),
+            (Errno::TIMEDOUT, "Connection timed out", Some(Fault::Unreadable)),
+            (Errno::ACCESS, "Permission denied", None),
+            (Errno::MFILE, "Too many open files", None),
+        ] {
+            assert_eq!(Fault::of_read(&errno.into()), fault);
+            assert_eq!(Fault::of_read_message(&format!("While pread: 000012.sst: {text}")), fault);
+        }
     }
 }

@@ -12,7 +12,9 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;
 
-use super::failure::{is_disk_failure, on_own_read};
+use util::fatal::Fault;
+
+use super::failure::on_own_read;
 use super::{OpenMode, synced};
 use crate::{Error, FORMAT, Layout, Result};
 
@@ -41,7 +43,7 @@ fn holds_data(path: &Path) -> bool {
 pub(super) fn prepare(path: &Path, layout: Layout, mode: OpenMode) -> Result<bool> {
     let reject = |reason: String| Error::Open { path: path.to_owned(), reason };
     if let Err(source) = path.try_exists()
-        && is_disk_failure(&source)
+        && Fault::of_read(&source).is_some()
     {
         return Err(on_own_read(path, "looking for the directory", source));
     }

@@ -4,14 +4,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use rocksdb::ErrorKind;
-use rustix::io::Errno;
+use util::fatal::Fault;
 
 use super::Damage;
 use crate::Error;
 use crate::cache_only::HAS_MISSED;
 
-/// The texts of `EIO` and `ENOSPC`. RocksDB passes on only the text of an error, and not its number.
-const IO_ERROR: &str = "Input/output error";
+/// The text of `ENOSPC`. RocksDB passes on only the text of an error, and not its number.
 const NO_SPACE: &str = "No space left on device";
 
 /// The words with which RocksDB describes a read.
@@ -83,7 +82,8 @@ fn translate(path: &Path, doing: &'static str, error: &rocksdb::Error) -> Error 
     let message = error.to_string();
     // A write or a start also fails if a compaction or the recovery meets a bad sector. RocksDB sometimes calls that
     // corruption, so the text comes before the kind.
-    if message.contains(IO_ERROR) && READS.iter().any(|read| message.contains(read)) {
+    if Fault::of_read_message(&message).is_some() && READS.iter().any(|read| message.contains(read))
+    {
         let path = file_named_in(&message).unwrap_or_else(|| path.to_owned());
         return Error::Unreadable { path, reason: message };
     }
@@ -111,16 +111,11 @@ fn translate(path: &Path, doing: &'static str, error: &rocksdb::Error) -> Error 
 
 /// Maps the error of a read that the engine has done without RocksDB.
 pub(super) fn on_own_read(path: &Path, doing: &'static str, source: io::Error) -> Error {
-    if is_disk_failure(&source) {
+    if Fault::of_read(&source).is_some() {
         let reason = format!("{source} while {doing}");
         return Error::Unreadable { path: path.to_owned(), reason };
     }
     Error::io(path, doing, source)
-}
-
-/// Returns whether the disk has failed, as opposed to a wrong path or a lack of permissions.
-pub(super) fn is_disk_failure(error: &io::Error) -> bool {
-    Errno::from_io_error(error) == Some(Errno::IO)
 }
 
 fn corrupt(path: &Path, message: &str) -> Error {

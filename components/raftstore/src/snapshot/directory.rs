@@ -6,6 +6,8 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use util::fatal::Fault;
+
 use super::error::{Error, Result};
 use super::key::FileName;
 
@@ -14,9 +16,6 @@ const READ_BYTES: usize = 256 << 10;
 
 /// Maximum size of a list of files. Our lists have less than a hundred bytes.
 const META_BYTES_MAX: u64 = 4 << 10;
-
-/// The error code for a sector that cannot be read.
-const EIO: i32 = 5;
 
 /// A directory whose files have names of the form [`FileName`].
 #[derive(Debug)]
@@ -107,7 +106,7 @@ impl Directory {
             if source.kind() == io::ErrorKind::NotFound {
                 return Error::corrupt(&path, "it is missing");
             }
-            if source.raw_os_error() == Some(EIO) {
+            if Fault::of_read(&source).is_some() {
                 return Error::unreadable(&path, source);
             }
             Error::io(&path, "opening a snapshot file", source)

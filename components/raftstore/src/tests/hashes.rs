@@ -67,7 +67,7 @@ fn a_store_skips_a_hash_if_eight_are_waiting() {
 }
 
 #[test]
-fn a_failed_read_is_reported_without_stopping_the_store() {
+fn corruption_is_reported_without_stopping_the_store() {
     let mut cluster = Cluster::three();
     cluster.lead(FIRST, 1);
     cluster.put("a", "1");
@@ -79,7 +79,7 @@ fn a_failed_read_is_reported_without_stopping_the_store() {
     cluster.settle();
     cluster.at(2).kv.faults.set_reads_fail(false);
     let hash = cluster.process(2).unwrap().raft.peers[FIRST].hash;
-    assert!(hash.is_some_and(|found| found.hash == ReplicaHash::ReadError), "{hash:?}");
+    assert!(hash.is_some_and(|found| found.hash == ReplicaHash::Corrupt), "{hash:?}");
     assert!(cluster.machines[&2].stopped.is_none());
     cluster.put("a", "2");
 }

@@ -157,10 +157,11 @@ impl RegionWorker {
         };
         error!(self.log, "the data of a region cannot be read";
             "region" => region.id, "error" => %error);
-        if error.fault() == Some(Fault::Unreadable) {
-            ReplicaHash::ReadError
-        } else {
+        // The scheduler gives a corrupt replica up, so an error of an unknown kind must not count as corruption.
+        if error.fault() == Some(Fault::Corrupt) {
             ReplicaHash::Corrupt
+        } else {
+            ReplicaHash::ReadError
         }
     }
 

@@ -102,7 +102,8 @@ static int read_fails(int file) {
     int is_bad = faults->disk == BAD_SECTORS || faults->disk == ONE_BAD_READ || faults->disk == BAD_NEW_FILES;
     if (!is_bad || fstat(file, &about) != 0 || !(about.st_mode & S_ISVTX)) return 0;
     if (faults->disk == ONE_BAD_READ) faults->disk = NONE;
-    errno = EIO;
+    // A network disk fails with other errors than a local one.
+    errno = about.st_ino % 2 ? EIO : ETIMEDOUT;
     return 1;
 }
 

@@ -153,7 +153,7 @@ pub enum DiskFault {
     Noisy,
     /// They succeed, but each read of RocksDB takes 20 ms.
     SlowReads,
-    /// They succeed, but reads fail with `EIO` in the files that have the sticky bit.
+    /// They succeed, but reads fail with `EIO` or `ETIMEDOUT` in the files that have the sticky bit.
     BadSectors,
     /// The same, but only for a single read.
     OneBadRead,
