@@ -60,7 +60,15 @@ impl Cluster {
         self.findings.get(&region.id()).filter(|it| it.finding.epoch == region.epoch())
     }
 
-    /// Drops the findings that no move needs any more. They must not vouch for a region at the next damage.
+    /// Drops the findings about the regions of a store that has just become damaged, because it may no longer be able to
+    /// read them.
+    pub(crate) fn forget_findings_on(&mut self, store: StoreId) {
+        for region in self.regions.on_store(store) {
+            self.findings.remove(&region.id());
+        }
+    }
+
+    /// Drops the findings that no move needs any more.
     pub(crate) fn forget_findings(&mut self) {
         let is_damaged = |store| self.stores.is_damaged(store);
         let is_needed = |id| self.regions.get(id).is_some_and(|it| it.stores().any(is_damaged));

@@ -126,7 +126,11 @@ impl Core {
         if store.is_tombstone() {
             return Err(Error::StoreTombstone(id));
         }
+        let is_newly_damaged = stats.is_damaged && !store.is_damaged;
         store.on_heartbeat(stats, now);
+        if is_newly_damaged {
+            self.cluster.forget_findings_on(id);
+        }
         Ok(())
     }
 
