@@ -144,7 +144,8 @@ fn snapshot_dropped_by_full_queue_is_verified_on_resend() {
 /// A snapshot is corrupt after the store has accepted it and before its install, optionally with a restart in
 /// between.
 pub(super) fn broken_at_rest(restarts: bool) -> Cluster {
-    let mut cluster = left_behind(short_logs());
+    let mut cluster =
+        left_behind(Config { leader_missing_period: Period::secs(2), ..short_logs() });
     cluster.net.heal();
     // The applying state is the first write of the kv engine. The write after it fails.
     cluster.at(3).kv.faults.fail_write_after(1);

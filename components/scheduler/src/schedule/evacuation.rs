@@ -51,8 +51,9 @@ impl Context<'_> {
     /// Returns whether a repair has to wait for a comparison, because it would remove the peer on `from` from a damaged
     /// store, or would copy the region from such a store.
     pub(super) fn awaits_comparison(&self, region: &RegionInfo, from: Option<StoreId>) -> bool {
-        let involved = from.into_iter().chain(region.leader_store());
-        involved.filter(|store| self.is_damaged(*store)).any(|it| !self.is_cleared(region, it))
+        let replaced = from.filter(|store| self.may_be_damaged(*store));
+        let copied = region.leader_store().filter(|store| self.is_damaged(*store));
+        replaced.into_iter().chain(copied).any(|store| !self.is_cleared(region, store))
     }
 
     /// Returns the regions for which a comparison is due. That includes those whose replica has nowhere to go, because a
@@ -151,7 +152,16 @@ impl Context<'_> {
         self.view.cluster.stores.iter().map(Store::id).filter(|store| self.is_damaged(*store))
     }
 
-    /// Returns whether a store is damaged, and runs. One that has stopped is treated like any store that is down.
+    /// Returns whether a store that may still return was damaged at its last heartbeat, or has sent none to this scheduler.
+    fn may_be_damaged(&self, store: StoreId) -> bool {
+        self.view.cluster.stores.get(store).is_some_and(|store| {
+            let is_lost = store.is_tombstone()
+                || store.down_time(self.view.now) > self.config.max_store_down_time.get();
+            !is_lost && (store.is_damaged || store.last_heartbeat.is_none())
+        })
+    }
+
+    /// Returns whether a store is damaged, and runs.
     pub(super) fn is_damaged(&self, store: StoreId) -> bool {
         let store = self.view.cluster.stores.get(store).filter(|store| !store.is_tombstone());
         store.is_some_and(|store| store.is_damaged && store.has_recent_heartbeat(self.view.now))

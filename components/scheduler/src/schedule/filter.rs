@@ -4,7 +4,7 @@
 //! |---|---|---|---|---|---|---|---|
 //! | loses a leader | no | | | no | no | | |
 //! | gets a leader | no | no | no | no | no | no | no |
-//! | loses a peer | no | | | no | | | no |
+//! | loses a peer | no | | | no | no | no | no |
 //! | gets a peer | no | no | no | no | no | no | no |
 //!
 //! A store that is not fit gets no leader, except from a drain. It still gets peers, or repairs would stop when all disks are slow.
@@ -39,7 +39,10 @@ impl StoreRole {
         match self {
             StoreRole::LeaderSource => !is_dead && !store.is_disconnected(now),
             StoreRole::LeaderTarget => can_get && !store.is_slow() && store.has_space(),
-            StoreRole::PeerSource => !is_dead && !store.is_busy(),
+            // Only a heartbeat shows that the store is not damaged, and so may lose a peer without a comparison.
+            StoreRole::PeerSource => {
+                !is_dead && store.has_recent_heartbeat(now) && !store.is_busy()
+            }
             // A store stops when its disk is full.
             StoreRole::PeerTarget => can_get && store.has_space(),
         }
@@ -54,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_store_gets_no_peer_before_its_first_heartbeat() {
+    fn a_store_gets_and_loses_no_peer_before_its_first_heartbeat() {
         let now = Instant::from_start(Duration::from_hours(1));
         let mut store = Store::new(metapb::Store::default(), now);
         let roles = [
@@ -65,7 +68,7 @@ mod tests {
         ];
         let may =
             |store: &Store| roles.map(|role| role.allows(store, now, Duration::from_hours(1)));
-        assert_eq!(may(&store), [true, false, true, false]);
+        assert_eq!(may(&store), [true, false, false, false]);
         store.last_heartbeat = Some(now);
         assert_eq!(may(&store), [true; 4]);
         store.stats = Some(StoreStats { is_slow: true, ..StoreStats::default() });
