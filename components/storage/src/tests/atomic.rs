@@ -205,9 +205,8 @@ fn an_operation_does_not_fail_for_the_memory_of_the_check_that_leads_it() {
     let leader: Request<'_, _> = waiting(Box::pin(leader));
     let member = waiting(start(&builder, 4, if_missing("k", add("j"))));
     drop(holder);
-    mark::reset();
     assert_eq!(wait(leader).unwrap(), TxnStatus::NeverSeen);
-    assert_eq!(mark::hits("an atomic operation joins a group"), 1);
+    assert_eq!(builder.kv.pipeline.latches.commands(), 0, "the group has taken the operation");
     assert!(result(member).failed.is_some());
 }
 
