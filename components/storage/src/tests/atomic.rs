@@ -1,6 +1,7 @@
 //! Atomic operations, validations and counts.
 
 use std::pin::Pin;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{self, Poll, Waker};
 
@@ -199,14 +200,18 @@ fn an_operation_does_not_fail_for_the_memory_of_the_check_that_leads_it() {
     commit(&builder, 1, 2, &[put(b"k", b"v")]);
     let holder = builder.kv.pipeline.latches.try_acquire(keys(&[b"k"])).unwrap();
     let region = Context::default();
-    let no_memory = |_: usize| false;
+    let has_rejected = AtomicBool::new(false);
+    let no_memory = |_: usize| {
+        has_rejected.store(true, Relaxed);
+        false
+    };
     let context = RequestContext::new(&region, &no_memory);
     let leader = builder.kv.check_status_in_group(context, lost_response(3, "k"), None);
     let leader: Request<'_, _> = waiting(Box::pin(leader));
     let member = waiting(start(&builder, 4, if_missing("k", add("j"))));
     drop(holder);
     assert_eq!(wait(leader).unwrap(), TxnStatus::NeverSeen);
-    assert_eq!(builder.kv.pipeline.latches.commands(), 0, "the group has taken the operation");
+    assert!(has_rejected.load(Relaxed), "the operation must have run in the group");
     assert!(result(member).failed.is_some());
 }
 
