@@ -110,7 +110,10 @@ impl Run {
         self.until("the workloads make progress", async |run| {
             let mut stuck = run.load.successes();
             stuck.retain(|task| before.contains(task));
-            if stuck.is_empty() { Ok(()) } else { Err(format!("{stuck:?}")) }
+            if stuck.is_empty() {
+                return Ok(());
+            }
+            Err(format!("{stuck:?}, after {:?}", run.load.setbacks.lock()))
         })
         .await;
     }

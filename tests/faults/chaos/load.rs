@@ -1,5 +1,6 @@
 //! The tasks that run during all faults: the workloads, and an administrator who moves replicas.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
@@ -8,7 +9,7 @@ use parking_lot::Mutex;
 use rpc::Cluster as _;
 use test_support::registers::Registers;
 use test_support::wait::eventually;
-use tinykv_client::{Client, MemoryQuota};
+use tinykv_client::{Client, Error, MemoryQuota};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use util::Rng;
@@ -46,7 +47,12 @@ pub(crate) struct Task {
     pub(crate) rng: Rng,
     phase: watch::Receiver<LoadState>,
     successes: Arc<AtomicU64>,
+    name: String,
+    setbacks: Setbacks,
 }
+
+/// What has made each task start over since its last success, and how often. It explains a task that makes no progress.
+type Setbacks = Arc<Mutex<BTreeMap<String, BTreeMap<String, u64>>>>;
 
 impl Task {
     /// Waits until the next operation is due. Returns `false` at the end of the run. Without a pause, the clients would
@@ -59,6 +65,16 @@ impl Task {
 
     pub(crate) fn count_success(&self) {
         self.successes.fetch_add(1, SeqCst);
+        self.setbacks.lock().remove(&self.name);
+    }
+
+    pub(crate) fn count_setback(&self, step: &str, error: &Error) {
+        // The rest of the cause has timestamps, which differ each time.
+        let cause: String =
+            format!("{:?}", error.cause()).chars().take_while(|it| !it.is_ascii_digit()).collect();
+        let mut setbacks = self.setbacks.lock();
+        let own = setbacks.entry(self.name.clone()).or_default();
+        *own.entry(format!("{step}: {cause}")).or_default() += 1;
     }
 }
 
@@ -68,6 +84,7 @@ pub(crate) struct Load {
     phase: watch::Sender<LoadState>,
     /// The name of each task, and its number of successful operations.
     successes: Vec<(String, Arc<AtomicU64>)>,
+    pub(crate) setbacks: Setbacks,
     history: Arc<History>,
 }
 
@@ -86,6 +103,7 @@ impl Load {
             tasks: JoinSet::new(),
             phase: watch::Sender::new(LoadState::Running),
             successes: Vec::new(),
+            setbacks: Arc::default(),
             history: Arc::new(history),
         };
         let source = (client, rng);
@@ -139,6 +157,8 @@ impl Load {
             rng: rng.fork(&name),
             phase: self.phase.subscribe(),
             successes: Arc::default(),
+            name: name.clone(),
+            setbacks: Arc::clone(&self.setbacks),
         };
         self.successes.push((name, Arc::clone(&task.successes)));
         self.tasks.spawn(work(task));

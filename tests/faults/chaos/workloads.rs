@@ -162,7 +162,8 @@ pub(crate) async fn mirror(mut task: Task, late_ms: u64) {
     };
     'scan: while task.pace(100).await {
         let Ok(mut at) = client.timestamp().await else { continue };
-        let Ok(mut mirror) = scan(at).await else { continue };
+        let first = scan(at).await.inspect_err(|error| task.count_setback("first scan", error));
+        let Ok(mut mirror) = first else { continue };
         loop {
             let pause = task.rng.below(late_ms + 1);
             if !task.pace(pause).await {
@@ -178,6 +179,7 @@ pub(crate) async fn mirror(mut task: Task, late_ms: u64) {
                             !is_unrelated,
                             "a delete beside the range has ended a watch: {error}"
                         );
+                        task.count_setback("watch", &error);
                         continue 'scan;
                     }
                     event => event.unwrap(),
@@ -200,7 +202,8 @@ pub(crate) async fn mirror(mut task: Task, late_ms: u64) {
                     task.pace(pause).await;
                 }
             }
-            let Ok(scanned) = scan(at).await else { continue };
+            let scanned = scan(at).await.inspect_err(|error| task.count_setback("scan", error));
+            let Ok(scanned) = scanned else { continue };
             mirror.retain(|key, value| is_mirrored(&(key.clone(), value.clone())));
             assert!(mirror == scanned, "the mirror differs from a scan at {at}");
             task.count_success();
