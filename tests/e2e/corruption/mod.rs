@@ -216,24 +216,19 @@ impl Fixture {
     async fn rescue(&mut self, index: usize, needs_store: bool) {
         let id = self.store_id(index).await;
         if needs_store {
-            self.add_store_as_advised(id).await;
+            let found = self.wait_for_advice("add a store").await;
+            assert!(
+                found.level == health::Level::Action && found.text.contains("fills up"),
+                "{found:?}"
+            );
+            assert_eq!(self.peers().await[&id], self.regions().await.len());
+            self.cluster.add_store();
         }
         self.wait_until_empty(index).await;
         self.wait_for_advice(&format!("store remove {id}")).await;
         self.cluster.ctl(&format!("store remove {id}")).success();
         let exit = eventually("the exit", async || self.cluster.store(index).exit_status()).await;
         assert!(exit.success());
-    }
-
-    /// Adds a store when `status` asks for one. Until then, the damaged store must keep all its replicas.
-    async fn add_store_as_advised(&mut self, id: u64) {
-        let found = self.wait_for_advice("add a store").await;
-        assert!(
-            found.level == health::Level::Action && found.text.contains("fills up"),
-            "{found:?}"
-        );
-        assert_eq!(self.peers().await[&id], self.regions().await.len());
-        self.cluster.add_store();
     }
 
     /// Compares the replicas, because reads reach only the leaders.

@@ -103,7 +103,7 @@ mod tests {
         let text = "region 7 was not compared on store 2".to_owned();
         assert_eq!(verdict([five, None, five]), Verdict::Incomplete(text));
         let text = "region 7 differs at entry 9: store 1 cannot read its data";
-        let Verdict::Different(found) = verdict([Some(Corrupt), Some(ReadError), five]) else {
+        let Verdict::Different(found) = verdict([Corrupt, ReadError, Corrupt].map(Some)) else {
             panic!()
         };
         assert!(found.starts_with(text), "{found}");
