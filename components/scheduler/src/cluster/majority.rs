@@ -48,16 +48,23 @@ impl ClusterView<'_> {
 
     /// Returns whether the peer on `store` may be replaced.
     ///
-    /// A replacement needs only the current majority, so it is allowed without a spare peer if there is nothing to wait for:
-    /// the peer itself is unreliable, or it and all unreliable peers are on damaged stores. Such a peer may lag for as long as
-    /// its disk is full, while the disk on which the region then depends is filling up too.
+    /// A replacement needs only the current majority. But a region without a spare peer waits for its unreliable peers, if they
+    /// may recover: the move could take the only free store, which their own repair needs more.
     pub fn may_replace_peer(self, region: &RegionInfo, store: StoreId) -> bool {
+        if self.may_add_peer(region) {
+            return true;
+        }
         let reliable = self.reliable_stores(region);
-        let has_majority = region.meta.has_majority(|peer| reliable.contains(&peer.on_store()));
+        if !region.meta.has_majority(|peer| reliable.contains(&peer.on_store())) {
+            return false;
+        }
+        if !reliable.contains(&store) {
+            // This move is that repair.
+            return true;
+        }
+        // A peer on a damaged store may lag for as long as its disk is full. If `store` is damaged too, then the disk on which
+        // the region depends is filling up meanwhile.
         let unreliable = region.stores().filter(|other| !reliable.contains(other));
-        let are_all_damaged =
-            unreliable.chain([store]).all(|it| self.cluster.stores.is_damaged(it));
-        let cannot_wait = !reliable.contains(&store) || are_all_damaged;
-        (has_majority && cannot_wait) || self.may_add_peer(region)
+        unreliable.chain([store]).all(|it| self.cluster.stores.is_damaged(it))
     }
 }

@@ -176,6 +176,12 @@ impl Store {
         now.since(self.last_heartbeat.unwrap_or(self.known_since))
     }
 
+    /// Returns whether the scheduler no longer expects the store to return, because it was removed or has been down for longer
+    /// than `down_max`.
+    pub fn is_lost(&self, now: Instant, down_max: Duration) -> bool {
+        self.is_tombstone() || self.down_time(now) > down_max
+    }
+
     /// Returns whether the last heartbeats are missing.
     pub fn is_disconnected(&self, now: Instant) -> bool {
         self.down_time(now) > self.disconnected_after

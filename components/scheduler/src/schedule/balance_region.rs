@@ -33,11 +33,7 @@ impl<'a> Context<'a> {
         let mut sources = self.fullness();
         let mut targets = sources.clone();
         // The peers of a store that is down are repaired, and not moved.
-        sources.retain(|it| {
-            self.allows(StoreRole::PeerSource, it.store)
-                && it.store.is_up()
-                && !it.store.is_disconnected(self.view.now)
-        });
+        sources.retain(|it| self.allows(StoreRole::PeerSource, it.store) && it.store.is_up());
         // While the best partners have no budget, the others must not pass peers along.
         sources.retain(|it| !self.snapshots().is_gaining(it.store.id()));
         targets.retain(|it| !self.snapshots().is_losing(it.store.id()));

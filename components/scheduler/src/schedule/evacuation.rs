@@ -155,9 +155,7 @@ impl Context<'_> {
     /// Returns whether a store that may still return was damaged at its last heartbeat, or has sent none to this scheduler.
     fn may_be_damaged(&self, store: StoreId) -> bool {
         self.view.cluster.stores.get(store).is_some_and(|store| {
-            let is_lost = store.is_tombstone()
-                || store.down_time(self.view.now) > self.config.max_store_down_time.get();
-            !is_lost && (store.is_damaged || store.last_heartbeat.is_none())
+            !self.is_lost(store) && (store.is_damaged || store.last_heartbeat.is_none())
         })
     }
 

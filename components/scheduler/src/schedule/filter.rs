@@ -32,16 +32,16 @@ pub enum StoreRole {
 impl StoreRole {
     /// Returns whether the store may have this role.
     pub fn allows(self, store: &Store, now: Instant, down_max: Duration) -> bool {
-        let is_dead = store.is_tombstone() || store.down_time(now) > down_max;
+        let is_lost = store.is_lost(now, down_max);
         let is_leaving = store.is_offline() || store.is_drained();
         let can_get =
-            !is_dead && !is_leaving && store.has_recent_heartbeat(now) && !store.is_busy();
+            !is_lost && !is_leaving && store.has_recent_heartbeat(now) && !store.is_busy();
         match self {
-            StoreRole::LeaderSource => !is_dead && !store.is_disconnected(now),
+            StoreRole::LeaderSource => !is_lost && !store.is_disconnected(now),
             StoreRole::LeaderTarget => can_get && !store.is_slow() && store.has_space(),
             // Only a heartbeat shows that the store is not damaged, and so may lose a peer without a comparison.
             StoreRole::PeerSource => {
-                !is_dead && store.has_recent_heartbeat(now) && !store.is_busy()
+                !is_lost && store.has_recent_heartbeat(now) && !store.is_busy()
             }
             // A store stops when its disk is full.
             StoreRole::PeerTarget => can_get && store.has_space(),

@@ -104,6 +104,10 @@ impl<'a> Context<'a> {
         role.allows(store, self.view.now, self.config.max_store_down_time.get())
     }
 
+    fn is_lost(&self, store: &Store) -> bool {
+        store.is_lost(self.view.now, self.config.max_store_down_time.get())
+    }
+
     /// Returns whether a store may get another peer.
     pub fn may_get_peer(&self, store: StoreId) -> bool {
         self.stores(StoreRole::PeerTarget).any(|target| target.id() == store)

@@ -201,7 +201,7 @@ impl Context<'_> {
         let peer = region.peer_on(store.id());
         let is_peer_down =
             peer.and_then(|peer| region.peer_down_time(peer.peer_id())).is_some_and(|t| t > most);
-        if store.is_tombstone() || store.down_time(self.view.now) > most {
+        if self.is_lost(store) {
             Some(Problem::Lost)
         } else if is_peer_down {
             Some(Problem::Unresponsive)
@@ -215,10 +215,7 @@ impl Context<'_> {
     /// Returns the number of peers that are missing, or on stores that are lost, leaving or damaged.
     pub(super) fn peers_to_repair(&self) -> u64 {
         let cluster = self.view.cluster;
-        let down_max = self.config.max_store_down_time.get();
-        let is_gone = |store: &&Store| {
-            !store.is_up() || store.is_damaged || store.down_time(self.view.now) > down_max
-        };
+        let is_gone = |store: &&Store| !store.is_up() || store.is_damaged || self.is_lost(store);
         let misplaced: u64 = cluster.stores.iter().filter(is_gone).map(|it| it.load.regions).sum();
         misplaced + cluster.regions.missing_replicas(cluster.replicas())
     }
