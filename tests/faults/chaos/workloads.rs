@@ -161,7 +161,11 @@ pub(crate) async fn mirror(mut task: Task, late_ms: u64) {
         Result::<BTreeMap<Bytes, Bytes>>::Ok(pairs.into_iter().filter(is_mirrored).collect())
     };
     'scan: while task.pace(100).await {
-        let Ok(mut at) = client.timestamp().await else { continue };
+        // This cluster keeps five seconds of history, and on a busy machine a round takes longer. So an open transaction holds
+        // GC back until the first round has succeeded. Otherwise the mirror could start over for ever.
+        let Ok(txn) = client.begin().await else { continue };
+        let mut at = txn.start();
+        let mut hold = Some(txn);
         let first = scan(at).await.inspect_err(|error| task.count_setback("first scan", error));
         let Ok(mut mirror) = first else { continue };
         loop {
@@ -169,7 +173,8 @@ pub(crate) async fn mirror(mut task: Task, late_ms: u64) {
             if !task.pace(pause).await {
                 return;
             }
-            let mut watch = client.watch(KeyRange::new(PREFIXES[0], END), at);
+            let since = at;
+            let mut watch = client.watch(KeyRange::new(PREFIXES[0], END), since);
             let cut = Instant::now() + Duration::from_millis(task.rng.range(100..3000));
             while let Ok(event) = timeout_at(cut, watch.recv()).await {
                 let event = match event {
@@ -202,11 +207,16 @@ pub(crate) async fn mirror(mut task: Task, late_ms: u64) {
                     task.pace(pause).await;
                 }
             }
+            if at == since {
+                // A watch that starves must not count as progress.
+                continue;
+            }
             let scanned = scan(at).await.inspect_err(|error| task.count_setback("scan", error));
             let Ok(scanned) = scanned else { continue };
             mirror.retain(|key, value| is_mirrored(&(key.clone(), value.clone())));
             assert!(mirror == scanned, "the mirror differs from a scan at {at}");
             task.count_success();
+            drop(hold.take());
         }
     }
 }
