@@ -136,7 +136,7 @@ for simulation in raft stores "stores --hard" "stores --real-scheduler" bank ser
 	$(SIMULATE) $$simulation --seconds $(or $(SECONDS),60) || exit 1; done
 endef
 suite.docs = $(TEST) --test docs
-suite.course = tools/skeleton/check $(ONLY)
+suite.course = course/skeleton/check $(ONLY)
 suite.model = SEEDS=$(or $(SEEDS),$(if $(SEED),1,100)) $(TEST) --release --features e2e --test model new_seeds
 suite.abuse = ABUSE=$(or $(SECONDS),10) $(TEST) --release $(E2E) abuse:: -- --nocapture
 suite.http = $(AGAIN) build S3=1 && scripts/check-http "$(TARGET_DIR)/schemathesis"

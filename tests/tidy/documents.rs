@@ -101,7 +101,7 @@ fn check_commands(file: &File, makefile: &str) -> Vec<String> {
     let is_target = |name: &str| {
         let rules = makefile.lines().filter_map(|line| line.split_once(':'));
         let is_lesson = |lesson| {
-            let prefix = format!("tests/course/lessons/{lesson}");
+            let prefix = format!("course/lessons/{lesson}");
             files(&[".toml"]).iter().any(|file| file.path.starts_with(&prefix))
         };
         rules.into_iter().any(|(names, _)| names.split(' ').any(|other| other == name))

@@ -29,7 +29,7 @@ impl File {
 
 pub(crate) fn root() -> PathBuf {
     let package = Path::new(env!("CARGO_MANIFEST_DIR"));
-    package.ancestors().nth(2).expect("the package is tools/skeleton").to_owned()
+    package.ancestors().nth(2).expect("the package is course/skeleton").to_owned()
 }
 
 /// Every file below the root whose path ends in one of `endings`, in order of path.

@@ -112,6 +112,7 @@ fn clone_repository() -> TempDir {
         "README.md",
         "cmd",
         "components",
+        "course",
         "docs",
         "layers",
         "lib",

@@ -57,7 +57,7 @@ pub(crate) fn all_in(workspace: &Path) -> Result<Vec<Lesson>> {
         let lesson = toml::from_str(&text).map_err(|error| format!("lesson {name}: {error}"))?;
         Ok(Lesson { name, ..lesson })
     };
-    read_all(workspace.join("tests/course/lessons"), ".toml")?.into_iter().map(parse).collect()
+    read_all(workspace.join("course/lessons"), ".toml")?.into_iter().map(parse).collect()
 }
 
 pub(crate) fn names(lessons: &[Lesson]) -> Vec<&str> {
@@ -104,7 +104,7 @@ impl Lesson {
             let path = workspace.join("components").join(file);
             let mut source = read(&path)?;
             lines += exercise.cut(&self.name, &mut source).map_err(|error| {
-                format!("tests/course/lessons/{}.toml: {file}: {error}", self.name)
+                format!("course/lessons/{}.toml: {file}: {error}", self.name)
             })?;
             std::fs::write(path, source)?;
         }

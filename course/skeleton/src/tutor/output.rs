@@ -98,7 +98,7 @@ struct Backtrace {
 impl Backtrace {
     fn line(&mut self, place: String) -> Option<String> {
         let is_support =
-            ["tests/support", "tests/course/judge/src"].iter().any(|it| place.starts_with(it))
+            ["tests/support", "course/judge/src"].iter().any(|it| place.starts_with(it))
                 || place.contains("fixture.rs");
         // The C library also has relative paths.
         if is_support || !place.contains(".rs:") || place == self.last_place {

@@ -112,7 +112,7 @@ fn the_second_track_gets_no_solution_of_the_first() {
     let crates = fs::read_dir(directory.join("components")).unwrap();
     let crates: BTreeSet<_> = crates.map(|it| it.unwrap().file_name()).collect();
     assert_eq!(crates, ["my-kv".into(), "my-raft".into()].into());
-    assert_eq!(read_all(directory.join("tests/course/lessons"), ".toml").unwrap().len(), 5);
+    assert_eq!(read_all(directory.join("course/lessons"), ".toml").unwrap().len(), 5);
 }
 
 #[test]

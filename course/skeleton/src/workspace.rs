@@ -45,13 +45,13 @@ const COPIED: &[&str] = &[
     "lib/util-core",
     "rustfmt.toml",
     "scripts/system-packages",
-    "tests/course/judge",
-    "tests/course/lessons/6*",
+    "course/judge",
+    "course/lessons/6*",
     "tests/support/src/property.rs",
     "tests/support/src/rules",
     "tests/support/src/trace",
     "tests/support/src/watchdog.rs",
-    "tools/skeleton/src",
+    "course/skeleton/src",
 ];
 
 /// What the first track needs besides. Its last step, the playground, needs the rest of the servers and some tools.
@@ -72,7 +72,7 @@ const COPIED_FOR_FIRST: &[&str] = &[
     "scripts/c++",
     "scripts/first-build",
     "tests/course/clusters",
-    "tests/course/lessons",
+    "course/lessons",
     "tests/example-cluster",
     "tests/support",
     "tools/backup",
@@ -147,19 +147,19 @@ fn fill(directory: &Path, track: Track) -> Result<()> {
     }
     for (path, parts) in WRITTEN.iter().chain(written) {
         let parts =
-            parts.iter().map(|part| read(&root().join("tools/skeleton/template").join(part)));
+            parts.iter().map(|part| read(&root().join("course/skeleton/template").join(part)));
         write(&directory.join(path), parts.collect::<Result<Vec<_>>>()?.join("\n"))?;
     }
     let (own_manifest, _tests) =
         OWN_MANIFEST.split_once("\n# The workspace of a student").expect("it has this line");
-    fs::write(directory.join("tools/skeleton/Cargo.toml"), own_manifest)?;
+    fs::write(directory.join("course/skeleton/Cargo.toml"), own_manifest)?;
     let manifest = directory.join("Cargo.toml");
     write(&manifest, format!("{}\n{}", read(&manifest)?, shared_manifest(directory)?))
 }
 
 /// Returns the version and the dependencies from our manifest, without the crates that are not in `directory`.
 fn shared_manifest(directory: &Path) -> Result<String> {
-    let ours = read(&root().join("Cargo.toml"))?.replace("tests/course/my-", "components/my-");
+    let ours = read(&root().join("Cargo.toml"))?.replace("course/my-", "components/my-");
     let lines = ours.lines().skip_while(|line| *line != "[workspace.package]");
     let lines = lines.take_while(|line| !line.starts_with("[workspace.lints"));
     let is_there = |line: &&str| {

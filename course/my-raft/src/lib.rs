@@ -3,7 +3,7 @@
 // The adapter is also compiled inside that crate, where the lessons of the first track use it.
 extern crate raft;
 
-#[path = "../../../../components/raft/src/tests/judged/driver.rs"]
+#[path = "../../../components/raft/src/tests/judged/driver.rs"]
 mod driver;
 
 pub use driver::Driver as Raft;

@@ -1,7 +1,7 @@
 //! Writes the workspace in which a student builds TinyKV. `docs/course/README.md` is for this student.
 //!
 //! The workspace is a copy of our sources. [`lesson`] cuts the exercises out of it, or [`bug`] applies a mutant to it.
-//! The sources have no annotations for this: the files in `tests/course/lessons` name the functions.
+//! The sources have no annotations for this: the files in `course/lessons` name the functions.
 //! The student gets a copy of this crate too, for the commands of [`tutor`].
 
 pub mod bug;
@@ -20,7 +20,7 @@ pub type Result<T> = std::result::Result<T, Error>;
 
 /// Returns the root of this repository.
 pub fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("this is tools/skeleton")
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("this is course/skeleton")
 }
 
 fn read(path: &Path) -> Result<String> {
