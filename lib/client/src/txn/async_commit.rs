@@ -163,7 +163,7 @@ impl<E: Environment> Committer<E> {
             if has_given_up {
                 // The rollback needs the primary key, whose region may be the one that fails. The other locks can go
                 // without it: one of the keys never gets an async lock, so no recovery can commit the transaction.
-                let discard = Discard { start_ts: self.prewrite.start.ts };
+                let discard = Discard { start_ts: self.start_ts() };
                 phase::spawn(&self.requests, discard, self.keys.clone());
             }
         }

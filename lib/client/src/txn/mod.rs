@@ -26,7 +26,7 @@
 //!               + Locks    (pessimistic, heartbeat)   locks before the commit
 //!       commit -> one_phase            one request, if all keys are in one region
 //!              -> async_commit         one round of requests, if the keys are few
-//!              -> phase                prewrite, commit, rollback, region by region
+//!              -> two_phase            Percolator's two rounds, with the requests of phase
 //!       transact                       runs a transaction again after a conflict, with locks
 //! ```
 //!
@@ -46,6 +46,7 @@ mod phase;
 mod read_set;
 mod snapshot;
 mod transact;
+mod two_phase;
 mod validate;
 
 use std::collections::BTreeMap;

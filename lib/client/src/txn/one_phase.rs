@@ -55,8 +55,7 @@ impl<E: Environment> Committer<E> {
     ) -> Result<Progress> {
         let requests = &self.requests;
         if operation.is_unknown() {
-            let mut status =
-                Box::pin(decide(requests, &self.prewrite.primary, self.prewrite.start.ts));
+            let mut status = Box::pin(decide(requests, &self.prewrite.primary, self.start_ts()));
             match requests.until(self.deadline, status.as_mut()).await.flatten() {
                 Some(Timestamp::ZERO) => {
                     // The primary key is rolled back, so a delayed attempt can no longer commit.

@@ -8,16 +8,15 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use proto::Timestamp;
 use proto::kvrpcpb::{KeyError, LockInfo};
 use proto::tikvpb::{Mutation, PessimisticRollbackRequest, PessimisticRollbackResponse};
 use tokio::sync::oneshot;
 
+use super::round::{self, Reply};
 use crate::environment::Environment;
 use crate::error::Cause;
 use crate::exchange::Rpc;
-use crate::failure::{Failure, Outcome, locks_of};
 use crate::keys::encode;
 use crate::region_cache::Route;
 use crate::request::{Operation, Requests};
@@ -28,9 +27,6 @@ pub const BATCH_BYTES: usize = 256 << 10;
 /// The approximate overhead of a key. Without it, a request with very short keys could exceed the limit of
 /// the stores.
 pub const KEY_BYTES: usize = 64;
-
-/// Maximum number of concurrent requests of a phase.
-const CONCURRENCY: usize = 16;
 
 /// What a phase sends for one key.
 pub trait Item: Send + Sync + 'static {
@@ -106,16 +102,14 @@ impl PhaseRequest for Release {
 }
 
 /// The keys of a request.
-struct Batch<I> {
-    route: Route,
+pub(super) struct Batch<I> {
+    pub(super) route: Route,
     /// The keys, in their order.
-    items: Vec<I>,
+    pub(super) items: Vec<I>,
 }
 
-/// A request with its result.
-type Attempted<P> = (Batch<<P as PhaseRequest>::Item>, Result<Vec<KeyError>, Failure>);
-
-/// Groups sorted keys by region and size.
+/// Divides sorted items into as few batches as possible, and keeps their order. All keys of a batch are in the region of its
+/// route. Its items together have a [`size`](PhaseRequest::size) of at most [`BATCH_BYTES`], unless it has only one.
 async fn group<P: PhaseRequest>(
     requests: &Requests<impl Environment>,
     operation: &mut Operation,
@@ -142,7 +136,10 @@ async fn group<P: PhaseRequest>(
     Ok(batches)
 }
 
-/// Runs a phase for sorted keys.
+/// Runs a phase for sorted items, in [rounds](round::send), until each of them is done. An item that is done is not sent again.
+///
+/// If other transactions' locks are in the way, it resolves them before the next round, unless
+/// [`check_wait`](PhaseRequest::check_wait) fails. It pauses once after a round in which requests have failed.
 pub async fn run<P: PhaseRequest>(
     requests: &Requests<impl Environment>,
     operation: &mut Operation,
@@ -151,34 +148,15 @@ pub async fn run<P: PhaseRequest>(
 ) -> Result<(), Cause> {
     let mut pending = items;
     while !pending.is_empty() {
-        let mut batches = group(requests, operation, phase, std::mem::take(&mut pending)).await?;
-        pending = postpone(requests, phase, &mut batches);
-        // If an earlier round has an unknown outcome, a rejection in this round does not prove that a key has no lock.
-        let is_all_known = !operation.is_unknown();
-        operation.set_in_flight(phase.decides_outcome());
-        let attempts = send_all(requests, phase, batches).await;
-        operation.set_in_flight(false);
+        let batches = group(requests, operation, phase, std::mem::take(&mut pending)).await?;
         let mut locks = Vec::new();
         let mut pause = None;
-        for (Batch { route, items }, outcome) in attempts {
-            match outcome {
-                Ok(errors) if errors.is_empty() => continue,
-                Ok(errors) => locks.extend(locks_of(errors)?),
-                Err(failure) => {
-                    if phase.decides_outcome() && failure.outcome() == Outcome::Unknown {
-                        operation.set_unknown();
-                    }
-                    let reason =
-                        requests.handle_failure::<P::Request>(operation, &route, &failure)?;
-                    pause = Some(reason);
-                    let is_missing = is_all_known && failure.outcome() == Outcome::NotDone;
-                    if phase.decides_outcome() && is_missing && requests.is_failing(&route) {
-                        // These keys have no locks, so the transaction is not committed. From now on the phase
-                        // decides nothing, because a timeout during any retry would leave the outcome unknown.
-                        phase.fall_back();
-                        operation.set_known();
-                    }
-                }
+        for (items, reply) in round::send(requests, operation, phase, batches).await? {
+            match reply {
+                Reply::Done => continue,
+                Reply::Postponed => {}
+                Reply::Locked(found) => locks.extend(found),
+                Reply::Failed(reason) => pause = Some(reason),
             }
             // The next round groups these keys again, because their region may have split.
             pending.extend(items);
@@ -194,28 +172,6 @@ pub async fn run<P: PhaseRequest>(
         }
     }
     Ok(())
-}
-
-/// Removes the batches that must wait for the others, and returns their keys.
-fn postpone<P: PhaseRequest>(
-    requests: &Requests<impl Environment>,
-    phase: &P,
-    batches: &mut Vec<Batch<P::Item>>,
-) -> Vec<P::Item> {
-    let mut postponed = Vec::new();
-    // In a two-phase commit, the primary key is locked first. A reader that found another lock before could roll
-    // the transaction back.
-    let goes_first = |batch: &Batch<P::Item>| batch.items.iter().any(|item| phase.is_alone(item));
-    if let Some(index) = batches.iter().position(goes_first) {
-        batches.swap(0, index);
-        postponed = batches.drain(1..).flat_map(|batch| batch.items).collect();
-    }
-    // The failing regions are tried first, because locks in the healthy regions could not be resolved without them.
-    if phase.decides_outcome() && batches.iter().any(|batch| requests.is_failing(&batch.route)) {
-        let healthy = batches.extract_if(.., |batch| !requests.is_failing(&batch.route));
-        postponed.extend(healthy.flat_map(|batch| batch.items));
-    }
-    postponed
 }
 
 /// Runs a phase in the background, if it has keys, and returns a completion signal. If the phase fails, clients that
@@ -238,29 +194,4 @@ pub fn spawn<E: Environment, P: PhaseRequest>(
         let _ = sender.send(());
     });
     Some(receiver)
-}
-
-/// Sends each batch once.
-async fn send_all<P: PhaseRequest>(
-    requests: &Requests<impl Environment>,
-    phase: &P,
-    mut batches: Vec<Batch<P::Item>>,
-) -> Vec<Attempted<P>> {
-    let mut sent = Vec::with_capacity(batches.len());
-    while !batches.is_empty() {
-        let count = batches.len().min(CONCURRENCY);
-        let running = join_all(batches.drain(..count).map(|batch| send(requests, phase, batch)));
-        sent.extend(running.await);
-    }
-    sent
-}
-
-async fn send<P: PhaseRequest>(
-    requests: &Requests<impl Environment>,
-    phase: &P,
-    batch: Batch<P::Item>,
-) -> Attempted<P> {
-    let request = phase.request(&batch.items);
-    let outcome = requests.attempt(&batch.route, &request, &[]).await;
-    (batch, outcome.map(|response| phase.on_response(response)))
 }

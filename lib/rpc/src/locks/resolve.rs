@@ -1,19 +1,5 @@
-//! Resolves the locks of other transactions.
-//!
-//! A lock shows that a transaction has started to write the key, and names the transaction's primary key. Only the
-//! state of the primary key decides the outcome, so a client that finds a lock checks it:
-//!
-//! ```text
-//!   found          lock y = (start 10, primary x)
-//!   check x        locked, and the lock has not expired   alive: wait, at most until the lock expires
-//!                  locked, and the lock has expired       roll the transaction back at x
-//!                  committed at 12                        committed
-//!                  neither                                alive until the lock of y expires; then roll it back at x
-//!   resolve        commit or roll back its locks in the region of y
-//! ```
-//!
-//! The age of a lock is the difference between two timestamps of the scheduler; the clock of this machine does not
-//! matter. An outcome never changes, so the client caches it. It does not cache that a transaction is alive.
+//! Resolves all the locks that block a request. [`foreign`](super::foreign) has Percolator's rules for one lock, and this module
+//! adds what TiKV's protocol has beyond them.
 //!
 //! A reader does not wait long. Its status check then *pushes* the transaction, which must commit after the reader's
 //! timestamp, and the reader ignores its locks. A push is a write, so the reader first gives the transaction time to end.
@@ -25,12 +11,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use proto::kvrpcpb::{Action, LockInfo, LockType, ResolveLockRequest};
-use proto::tikvpb::CheckTxnStatusRequest;
+use proto::kvrpcpb::{Action, LockInfo, LockType};
+use proto::tikvpb::{CheckTxnStatusRequest, CheckTxnStatusResponse};
 
+use super::foreign::TxnStatus;
 use super::outcomes::TxnOutcome;
 use super::phase::{PhaseRequest, Release};
-use crate::backoff::Reason;
 use crate::environment::Environment;
 use crate::error::Cause;
 use crate::failure::{check_key_error, locks_of};
@@ -44,15 +30,15 @@ const PUSH_AFTER_ATTEMPTS: u32 = 2;
 /// The locks of a transaction with at most this many keys are resolved one by one, which saves a scan of the region.
 const SMALL_TXN_KEYS: u64 = 16;
 
-/// The status of a transaction.
-enum TxnStatus {
-    /// Its primary lock expires after this time.
-    Alive(Duration),
+/// The state of a transaction's primary key after a status check.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Primary {
+    /// Its lock has not expired. The time to live counts from the start of the transaction.
+    Locked { ttl_ms: u64 },
+    /// It has neither a lock nor a record of the transaction, and the check was not allowed to roll it back.
+    Missing,
+    /// It is committed, or it was rolled back, perhaps by this check.
     Ended(TxnOutcome),
-    /// It is alive, but commits after the timestamp of the read.
-    Pushed,
-    /// The lock is pessimistic, and no primary lock keeps it alive.
-    Abandoned,
 }
 
 /// Returns whether a lock is pessimistic, and not that of a prewrite.
@@ -86,6 +72,16 @@ pub fn locked(lock: &LockInfo) -> Cause {
     Cause::Locked { holder: Timestamp::new(lock.lock_version), key: lock.key.clone() }
 }
 
+/// Returns the keys that one request resolves because of this lock. An empty list stands for all keys of its transaction in its region.
+pub(super) fn keys_to_resolve(lock: &LockInfo) -> Vec<Bytes> {
+    if is_of_small_txn(lock) { vec![lock.key.clone()] } else { Vec::new() }
+}
+
+fn is_of_small_txn(lock: &LockInfo) -> bool {
+    // A size of zero means that the lock's client has not sent one.
+    (1..=SMALL_TXN_KEYS).contains(&lock.txn_size)
+}
+
 impl<E: Environment> Requests<E> {
     /// Resolves the locks of transactions that have ended, and backs off if some have not. Fails at a live
     /// pessimistic lock, because its transaction may wait for the caller.
@@ -98,11 +94,7 @@ impl<E: Environment> Requests<E> {
         if let Some((lock, _)) = alive.iter().find(|(lock, _)| is_pessimistic(lock)) {
             return Err(locked(lock));
         }
-        let Some(first_expiry) = alive.iter().map(|(_, left)| *left).min() else { return Ok(()) };
-        // An expired lock can be resolved, so there is no point in waiting longer.
-        let pause = operation.next_pause(Reason::Lock)?.min(first_expiry);
-        self.environment.sleep(pause).await;
-        Ok(())
+        self.wait_for_locks(operation, &alive).await
     }
 
     /// Like [`resolve`](Self::resolve), for a read at `version`. It pushes a live transaction instead of waiting long.
@@ -130,29 +122,25 @@ impl<E: Environment> Requests<E> {
         let mut waiting = BTreeSet::new();
         for lock in locks {
             let region = self.locate(operation, &encode(&lock.key)).await?.region.id;
-            // A size of zero means that the lock's client has not sent one.
-            let is_small = (1..=SMALL_TXN_KEYS).contains(&lock.txn_size);
-            let is_new = is_small || resolved.insert((lock.lock_version, region));
+            let is_new = is_of_small_txn(&lock) || resolved.insert((lock.lock_version, region));
             if waiting.contains(&lock.lock_version) || !is_new {
                 continue;
             }
-            match self.txn_status(operation, &lock).await? {
-                TxnStatus::Alive(left) => {
-                    waiting.insert(lock.lock_version);
-                    let transaction = format!("the transaction of {}", lock.lock_version);
-                    let failure = format!("the key \"{}\" is locked", lock.key.escape_ascii());
-                    operation.record_failure(transaction, &failure);
-                    alive.push((lock, left));
+            let left = if is_pessimistic(&lock) {
+                self.resolve_pessimistic(operation, &lock).await?
+            } else {
+                match self.resolve_lock(operation, &lock).await? {
+                    TxnStatus::Alive(left) => Some(left),
+                    TxnStatus::Ended(_) => None,
                 }
-                TxnStatus::Pushed => {
-                    waiting.insert(lock.lock_version);
-                    operation.pushed.push(lock.lock_version);
-                }
-                TxnStatus::Ended(outcome) => {
-                    let keys = if is_small { vec![lock.key.clone()] } else { Vec::new() };
-                    self.resolve_keys(operation, &lock, outcome, keys).await?;
-                }
-                TxnStatus::Abandoned => self.release_region(operation, &lock).await?,
+            };
+            let Some(left) = left else { continue };
+            waiting.insert(lock.lock_version);
+            if !operation.pushed.contains(&lock.lock_version) {
+                let transaction = format!("the transaction of {}", lock.lock_version);
+                let failure = format!("the key \"{}\" is locked", lock.key.escape_ascii());
+                operation.record_failure(transaction, &failure);
+                alive.push((lock, left));
             }
         }
         Ok(alive)
@@ -163,88 +151,80 @@ impl<E: Environment> Requests<E> {
         self.txn_outcomes.insert(start_ts, TxnOutcome::CommittedAt(at));
     }
 
-    /// Returns the status of the transaction that holds a lock.
-    async fn txn_status(
+    /// Returns a new timestamp of the scheduler, by which locks expire.
+    pub(super) async fn current_ts(&self) -> Result<Timestamp, Cause> {
+        self.timestamp().await.map_err(|error| error.cause().clone())
+    }
+
+    /// Sends a status check to the region of its primary key until there is a response, and caches an outcome.
+    pub(super) async fn ask_primary(
         &self,
         operation: &mut Operation,
-        lock: &LockInfo,
-    ) -> Result<TxnStatus, Cause> {
-        if !is_pessimistic(lock)
-            && let Some(outcome) = self.txn_outcomes.get(lock.lock_version.into())
-        {
-            return Ok(TxnStatus::Ended(outcome));
-        }
-        let now = self.timestamp().await.map_err(|error| error.cause().clone())?;
-        let left = |ttl_ms| time_left(lock.lock_version.into(), ttl_ms, now.physical_ms());
-        let has_waited = operation.failed_attempts() >= PUSH_AFTER_ATTEMPTS;
-        // A push is a write, so a reader asks for one only after it has given the transaction time to end.
-        let caller_start_ts = match operation.read_version {
-            Some(version) if has_waited => version.get(),
-            Some(_) | None => 0,
-        };
-        let request = CheckTxnStatusRequest {
-            caller_start_ts,
-            // TiKV's clients prewrite all regions concurrently, so the primary's prewrite may still be in flight.
-            rollback_if_not_exist: left(lock.lock_ttl).is_zero(),
-            resolving_pessimistic_lock: is_pessimistic(lock),
-            ..status_request(lock.primary_lock.clone(), lock.lock_version.into(), now)
-        };
-        let primary = encode(&lock.primary_lock);
-        let (response, _) = self.send(operation, &primary, &request).await?;
-        if response.action() == Action::MinCommitTsPushed {
-            return Ok(TxnStatus::Pushed);
-        }
+        request: CheckTxnStatusRequest,
+    ) -> Result<Primary, Cause> {
+        let start_ts = Timestamp::new(request.lock_ts);
+        let response = self.check_and_push(operation, request).await?;
         if response.lock_ttl > 0 {
-            return Ok(TxnStatus::Alive(left(response.lock_ttl)));
+            return Ok(Primary::Locked { ttl_ms: response.lock_ttl });
         }
         match response.error {
-            // The primary key has no lock yet, so the lock that was found says how long to wait for its prewrite.
-            Some(error) if error.txn_not_found.is_some() => {
-                return Ok(TxnStatus::Alive(left(lock.lock_ttl)));
-            }
-            // A pessimistic lock may name an outdated primary key, so this response must not be cached as an outcome.
-            _ if is_pessimistic(lock) => return Ok(TxnStatus::Abandoned),
+            Some(error) if error.txn_not_found.is_some() => return Ok(Primary::Missing),
             // The store removes such a malformed lock when it has expired.
             Some(error) if error.primary_mismatch.is_some() => {
-                return Ok(TxnStatus::Alive(Duration::MAX));
+                return Ok(Primary::Locked { ttl_ms: u64::MAX });
             }
             error => check_key_error(error)?,
         }
         let outcome = TxnOutcome::of_commit_version(response.commit_version);
-        self.txn_outcomes.insert(lock.lock_version.into(), outcome);
-        Ok(TxnStatus::Ended(outcome))
+        self.txn_outcomes.insert(start_ts, outcome);
+        Ok(Primary::Ended(outcome))
     }
 
-    /// Commits or rolls back these keys in the region of `lock`. Without keys, all locks of its transaction there.
-    pub(super) async fn resolve_keys(
+    /// Sends a status check. That of a reader who has waited also pushes the transaction.
+    async fn check_and_push(
+        &self,
+        operation: &mut Operation,
+        mut request: CheckTxnStatusRequest,
+    ) -> Result<CheckTxnStatusResponse, Cause> {
+        // A push is a write, so a reader asks for one only after it has given the transaction time to end.
+        if let Some(version) = operation.read_version
+            && operation.failed_attempts() >= PUSH_AFTER_ATTEMPTS
+        {
+            request.caller_start_ts = version.get();
+        }
+        let (response, _) = self.send(operation, &encode(&request.primary_key), &request).await?;
+        if response.action() == Action::MinCommitTsPushed {
+            operation.pushed.push(request.lock_ts);
+        }
+        Ok(response)
+    }
+
+    /// Removes a transaction's pessimistic locks from the region of this one, unless a primary lock keeps them alive. Then
+    /// it returns the time until they expire.
+    async fn resolve_pessimistic(
         &self,
         operation: &mut Operation,
         lock: &LockInfo,
-        outcome: TxnOutcome,
-        keys: Vec<Bytes>,
-    ) -> Result<(), Cause> {
-        let commit_version = match outcome {
-            TxnOutcome::CommittedAt(at) => at.get(),
-            TxnOutcome::RolledBack => 0,
+    ) -> Result<Option<Duration>, Cause> {
+        let start_ts = Timestamp::new(lock.lock_version);
+        let now = self.current_ts().await?;
+        let left = |ttl_ms| time_left(start_ts, ttl_ms, now.physical_ms());
+        let request = CheckTxnStatusRequest {
+            rollback_if_not_exist: left(lock.lock_ttl).is_zero(),
+            resolving_pessimistic_lock: true,
+            ..status_request(lock.primary_lock.clone(), start_ts, now)
         };
-        let request = ResolveLockRequest {
-            start_version: lock.lock_version,
-            commit_version,
-            keys,
-            ..ResolveLockRequest::default()
-        };
-        let (response, _) = self.send(operation, &encode(&lock.key), &request).await?;
-        check_key_error(response.error)
-    }
-
-    /// Removes all pessimistic locks of a transaction in the region of this lock.
-    async fn release_region(
-        &self,
-        operation: &mut Operation,
-        lock: &LockInfo,
-    ) -> Result<(), Cause> {
-        let request = Release { start_ts: lock.lock_version.into() }.request(&[]);
-        let (response, _) = self.send(operation, &encode(&lock.key), &request).await?;
-        locks_of(response.errors).map(drop)
+        // A pessimistic lock may name an outdated primary key, so this response must not be cached as an outcome.
+        let response = self.check_and_push(operation, request).await?;
+        if response.lock_ttl > 0 {
+            return Ok(Some(left(response.lock_ttl)));
+        }
+        if response.error.is_some_and(|error| error.txn_not_found.is_some()) {
+            return Ok(Some(left(lock.lock_ttl)));
+        }
+        let release = Release { start_ts }.request(&[]);
+        let (response, _) = self.send(operation, &encode(&lock.key), &release).await?;
+        locks_of(response.errors)?;
+        Ok(None)
     }
 }
