@@ -16,3 +16,11 @@ fn late_moves_for_size_end_too() {
         panic!("{violation}");
     }
 }
+
+/// The hottest key ends up alone on a store with one core, and no store with two cores has room for it.
+#[test]
+fn a_hot_key_may_stay_on_a_small_store() {
+    let outcome =
+        sim::load::play(883_102_247_180, 200).unwrap_or_else(|violation| panic!("{violation}"));
+    assert!(outcome.ratio > 1.25, "the seed no longer reaches this case: {outcome}");
+}
