@@ -131,7 +131,7 @@ impl<E: Environment> Committer<E> {
         self.keys.iter().take_while(fits).cloned().collect()
     }
 
-    /// Commits the remaining keys in the background.
+    /// Commits the remaining keys in the background. [`Committed::settled`] waits for that.
     pub(super) fn commit_secondaries(&self, decided: Decided) -> Committed {
         let Decided { commit_ts, done } = decided;
         let commit = Commit { start_ts: self.start_ts(), commit_ts };
@@ -140,6 +140,7 @@ impl<E: Environment> Committer<E> {
     }
 
     /// Rolls the transaction back in the background, so that no lock remains, and a prewrite that is still in the network fails.
+    /// No region waits for another one.
     pub(super) fn roll_back(&self) {
         let rollback = Rollback { start_ts: self.start_ts() };
         phase::spawn(&self.requests, rollback, self.keys.clone());

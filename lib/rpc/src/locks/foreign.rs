@@ -81,7 +81,8 @@ impl<E: Environment> Requests<E> {
         })
     }
 
-    /// Commits or rolls back these keys in the region of `lock`. Without keys, all locks of its transaction there.
+    /// Commits or rolls back these keys in the region of `lock`. Without keys, all locks of its transaction there. Fails if the
+    /// response has an error.
     pub(super) async fn resolve_keys(
         &self,
         operation: &mut Operation,

@@ -5,6 +5,7 @@
 
 pub mod foreign;
 pub(crate) mod outcomes;
+mod pessimistic;
 pub mod phase;
 mod recover;
 pub mod resolve;

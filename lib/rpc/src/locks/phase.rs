@@ -136,10 +136,11 @@ async fn group<P: PhaseRequest>(
     Ok(batches)
 }
 
-/// Runs a phase for sorted items, in [rounds](round::send), until each of them is done. An item that is done is not sent again.
+/// Runs a phase for sorted items, until each of them is done. `round::send` sends one round. An item that is done is not sent
+/// again.
 ///
-/// If other transactions' locks are in the way, it resolves them before the next round, unless
-/// [`check_wait`](PhaseRequest::check_wait) fails. It pauses once after a round in which requests have failed.
+/// If a round has found other transactions' locks, it resolves them all before the next round, unless
+/// [`check_wait`](PhaseRequest::check_wait) fails. If requests have failed, it also pauses once, for any one of their reasons.
 pub async fn run<P: PhaseRequest>(
     requests: &Requests<impl Environment>,
     operation: &mut Operation,

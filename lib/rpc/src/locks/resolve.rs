@@ -3,9 +3,6 @@
 //!
 //! A reader does not wait long. Its status check then *pushes* the transaction, which must commit after the reader's
 //! timestamp, and the reader ignores its locks. A push is a write, so the reader first gives the transaction time to end.
-//!
-//! The check for a pessimistic lock decides nothing: the client only removes such locks, and their transaction may
-//! still commit without them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,10 +13,9 @@ use proto::tikvpb::{CheckTxnStatusRequest, CheckTxnStatusResponse};
 
 use super::foreign::TxnStatus;
 use super::outcomes::TxnOutcome;
-use super::phase::{PhaseRequest, Release};
 use crate::environment::Environment;
 use crate::error::Cause;
-use crate::failure::{check_key_error, locks_of};
+use crate::failure::check_key_error;
 use crate::keys::encode;
 use crate::request::{Operation, Requests};
 use proto::Timestamp;
@@ -181,7 +177,7 @@ impl<E: Environment> Requests<E> {
     }
 
     /// Sends a status check. That of a reader who has waited also pushes the transaction.
-    async fn check_and_push(
+    pub(super) async fn check_and_push(
         &self,
         operation: &mut Operation,
         mut request: CheckTxnStatusRequest,
@@ -197,34 +193,5 @@ impl<E: Environment> Requests<E> {
             operation.pushed.push(request.lock_ts);
         }
         Ok(response)
-    }
-
-    /// Removes a transaction's pessimistic locks from the region of this one, unless a primary lock keeps them alive. Then
-    /// it returns the time until they expire.
-    async fn resolve_pessimistic(
-        &self,
-        operation: &mut Operation,
-        lock: &LockInfo,
-    ) -> Result<Option<Duration>, Cause> {
-        let start_ts = Timestamp::new(lock.lock_version);
-        let now = self.current_ts().await?;
-        let left = |ttl_ms| time_left(start_ts, ttl_ms, now.physical_ms());
-        let request = CheckTxnStatusRequest {
-            rollback_if_not_exist: left(lock.lock_ttl).is_zero(),
-            resolving_pessimistic_lock: true,
-            ..status_request(lock.primary_lock.clone(), start_ts, now)
-        };
-        // A pessimistic lock may name an outdated primary key, so this response must not be cached as an outcome.
-        let response = self.check_and_push(operation, request).await?;
-        if response.lock_ttl > 0 {
-            return Ok(Some(left(response.lock_ttl)));
-        }
-        if response.error.is_some_and(|error| error.txn_not_found.is_some()) {
-            return Ok(Some(left(lock.lock_ttl)));
-        }
-        let release = Release { start_ts }.request(&[]);
-        let (response, _) = self.send(operation, &encode(&lock.key), &release).await?;
-        locks_of(response.errors)?;
-        Ok(None)
     }
 }
