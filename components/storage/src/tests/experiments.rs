@@ -1,16 +1,22 @@
 //! The experiments of the book: short scenarios in which one rule of Percolator prevents an anomaly.
 
 use std::fmt::Debug;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::task::{Context as TaskContext, Poll, Waker};
 
 use bytes::Bytes;
 use engine::Cf;
 use proto::kvrpcpb::Context;
 use test_support::trace::{Kind, Recording};
 
-use super::fixture::{Builder, put, value, wait, write};
+use super::fixture::{Builder, Recorder, course_limits, put, value, wait, write};
 use crate::mvcc::{Lock, Write, WriteKind, decode_user_key, encode_key, split_key};
-use crate::pipeline::{Command, Response};
+use crate::pipeline::{Command, Response, YieldNow};
+use crate::testing::Wrapper;
 use crate::txn::{Commit, Get, Prewrite, Prewritten};
+use crate::{Changes, Kv, Pending, Result, Storage};
 
 const ACCOUNTS: [&str; 2] = ["ann", "bob"];
 
@@ -81,15 +87,21 @@ impl Bank {
 
     /// Returns whether the account is locked. The primary key is always the first account.
     fn prewrite(&mut self, start_ts: u64, account: &str, balance: u64) -> bool {
-        let mutations = vec![put(account.as_bytes(), balance.to_string().as_bytes())];
-        let prewrite = Prewrite {
-            mutations,
-            primary: ACCOUNTS[0].into(),
-            start_ts: start_ts.into(),
-            ..Default::default()
-        };
         let text = format!("transaction {start_ts} prewrites {account} = {balance}");
-        self.run(&text, account, prewrite) == Some(Prewritten::Locked)
+        self.run(&text, account, prewrite(start_ts, account, balance)) == Some(Prewritten::Locked)
+    }
+
+    /// Shows the result of a prewrite of the first account, and returns whether it has locked the account.
+    fn is_locked(&mut self, start_ts: u64, result: Result<Prewritten>) -> bool {
+        let is_locked = result.is_ok_and(|it| it == Prewritten::Locked);
+        let shown = if is_locked { "done" } else { "another transaction has the lock" };
+        self.note(&format!("the prewrite of transaction {start_ts} ends: {shown}"));
+        self.draw(ACCOUNTS[0]);
+        is_locked
+    }
+
+    fn note(&mut self, text: &str) {
+        self.recording.text(Kind::Note, text.to_owned());
     }
 
     fn commit(&mut self, start_ts: u64, account: &'static str, commit_ts: u64) -> bool {
@@ -103,8 +115,86 @@ impl Bank {
     }
 }
 
+fn prewrite(start_ts: u64, account: &str, balance: u64) -> Prewrite {
+    Prewrite {
+        mutations: vec![put(account.as_bytes(), balance.to_string().as_bytes())],
+        primary: ACCOUNTS[0].into(),
+        start_ts: start_ts.into(),
+        ..Default::default()
+    }
+}
+
+/// A storage whose first write takes until the test lets it end.
+struct SlowWrite {
+    inner: Arc<Recorder>,
+    has_begun: AtomicBool,
+    may_end: AtomicBool,
+}
+
+impl Wrapper for SlowWrite {
+    fn inner(&self) -> &dyn Storage {
+        &*self.inner
+    }
+
+    fn write<'a>(&'a self, context: &'a Context, mut changes: Changes) -> Pending<'a, ()> {
+        let is_first = !self.has_begun.swap(true, Relaxed);
+        Box::pin(async move {
+            // The recorder would reject a write without its latch, and the experiment shows what such a write does.
+            let _latches = changes.latches.take();
+            while is_first && !self.may_end.load(Relaxed) {
+                YieldNow::default().await;
+            }
+            Storage::write(&*self.inner, context, changes).await
+        })
+    }
+}
+
+/// Lets a request run as far as it gets. Returns its result if it does not have to wait.
+fn advance<F: Future>(mut request: Pin<&mut F>) -> Option<F::Output> {
+    let mut context = TaskContext::from_waker(Waker::noop());
+    (0..100).find_map(|_| match request.as_mut().poll(&mut context) {
+        Poll::Ready(output) => Some(output),
+        Poll::Pending => None,
+    })
+}
+
 mod project4b {
-    use super::Bank;
+    use super::*;
+
+    /// A command holds the latches of its keys until its write is done. Otherwise a second prewrite would see no lock either.
+    #[test]
+    fn two_prewrites_run_at_once() {
+        let mut bank = Bank::new();
+        let balances = [10, 11].map(|start_ts| bank.get(start_ts, "ann").unwrap());
+        let inner = Arc::clone(&bank.builder.storage);
+        let storage = Arc::new(SlowWrite { inner, has_begun: false.into(), may_end: false.into() });
+        let kv = Kv::new(Arc::clone(&storage) as _, course_limits());
+        let context = Context::default();
+        let mut slow = pin!(kv.run(&context, prewrite(10, "ann", balances[0] + 5)));
+        let mut fast = pin!(kv.run(&context, prewrite(11, "ann", balances[1] + 7)));
+
+        assert!(advance(slow.as_mut()).is_none(), "a prewrite of a free key writes a lock");
+        bank.note("transaction 10 prewrites ann = 105: it finds no lock, and its write is slow");
+        bank.note("transaction 11 prewrites ann = 107");
+        let early = advance(fast.as_mut());
+        let has_waited = early.is_none();
+        let has_second =
+            early.is_some_and(|it| bank.is_locked(11, it) && bank.commit(11, "ann", 12));
+        if has_waited {
+            bank.note("the prewrite of transaction 11 waits for the latch of ann");
+        }
+        storage.may_end.store(true, Relaxed);
+        assert!(bank.is_locked(10, wait(slow)), "a prewrite of a free key succeeds");
+        if has_waited {
+            assert!(!bank.is_locked(11, wait(fast)), "a prewrite fails at another lock");
+        }
+        let has_first = bank.commit(10, "ann", 13);
+        let balance = bank.get(14, "ann").unwrap();
+        assert!(
+            !(has_first && has_second),
+            "An update is lost: deposits of 5 and 7 are committed, but ann has {balance}."
+        );
+    }
 
     /// A prewrite fails if the key was committed after the transaction's start, because it would overwrite that update.
     #[test]
