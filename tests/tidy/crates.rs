@@ -72,6 +72,7 @@ const ON_TOP: &[&str] = &[
     "playground",
     "workspace-hack",
     "course-clusters",
+    "course-coordinator",
     "example-cluster",
     "judge",
     "my-kv",

@@ -19,7 +19,7 @@ pub fn all(lessons: &[Lesson]) -> Result<Vec<Bug>> {
     let exercises = || lessons.iter().flat_map(|lesson| &lesson.exercises);
     let bug = |(name, patch): (String, String)| {
         let test = patch.lines().find_map(|line| line.strip_prefix("Caught by: "))?.to_owned();
-        let file = patch.lines().find_map(|line| line.strip_prefix("--- a/components/"))?;
+        let file = patch.lines().find_map(|line| line.strip_prefix("--- a/"))?;
         let is_taught = exercises().any(|exercise| exercise.file.as_deref() == Some(file));
         (is_taught && test.contains(" --lib ")).then_some(Bug { name, test })
     };

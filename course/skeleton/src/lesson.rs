@@ -21,16 +21,31 @@ pub struct Lesson {
     pub unit: Option<String>,
     /// The same for its tests of a cluster, which can also run on real disks.
     pub cluster: Option<String>,
+    /// Other tests of a cluster, which replace those above once an earlier lesson is written.
+    pub after: Option<After>,
+    /// Whether the lesson is an addition to a project of the Go course. Then only its own name chooses it.
+    #[serde(default)]
+    pub is_extra: bool,
     /// The functions that the student writes.
     #[serde(default, rename = "exercise")]
     pub exercises: Vec<Exercise>,
+}
+
+/// Tests that also use the code of an extra lesson.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct After {
+    /// The name of the extra lesson.
+    pub lesson: String,
+    /// The arguments of `cargo test`.
+    pub cluster: String,
 }
 
 /// A function that the student writes.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Exercise {
-    /// Its file, in `components`. An exercise of the second track has none, because it is not cut out of a solution.
+    /// Its file. An exercise of the second track has none, because it is not cut out of a solution.
     pub file: Option<String>,
     /// Its name, or `Type::name` for a method.
     pub function: String,
@@ -76,7 +91,7 @@ pub fn from<'a>(lessons: &'a [Lesson], name: &str) -> Result<&'a [Lesson]> {
     Ok(&lessons[first..])
 }
 
-/// Returns the lessons whose names begin with one of these words.
+/// Returns the lessons whose names begin with one of these words. An extra lesson needs its whole name.
 pub(crate) fn chosen<'a>(lessons: &'a [Lesson], words: &str) -> Result<Vec<&'a Lesson>> {
     let words = words.to_lowercase().replace(',', " ");
     let words: Vec<_> = words.split_whitespace().collect();
@@ -86,7 +101,11 @@ pub(crate) fn chosen<'a>(lessons: &'a [Lesson], words: &str) -> Result<Vec<&'a L
         let names = names(lessons).join(" ");
         return Err(format!("there is no lesson {word}. The lessons are: {names}").into());
     }
-    let is_chosen = |it: &&Lesson| words.iter().any(|word| it.name.starts_with(word));
+    let is_chosen = |it: &&Lesson| {
+        words
+            .iter()
+            .any(|word| if it.is_extra { it.name == *word } else { it.name.starts_with(word) })
+    };
     Ok(lessons.iter().filter(is_chosen).collect())
 }
 
@@ -101,11 +120,11 @@ impl Lesson {
         let mut lines = 0;
         for exercise in &self.exercises {
             let Some(file) = &exercise.file else { continue };
-            let path = workspace.join("components").join(file);
+            let path = workspace.join(file);
             let mut source = read(&path)?;
-            lines += exercise.cut(&self.name, &mut source).map_err(|error| {
-                format!("course/lessons/{}.toml: {file}: {error}", self.name)
-            })?;
+            lines += exercise
+                .cut(&self.name, &mut source)
+                .map_err(|error| format!("course/lessons/{}.toml: {file}: {error}", self.name))?;
             std::fs::write(path, source)?;
         }
         Ok(lines)
@@ -284,6 +303,15 @@ fn step(body: Body) -> u8 {
         let want = "fn step(body: Body) -> u8 {\n    // Why.\n    lease();\n    todo!(\"2AB: step\");\n    match body {\n        \
                     Body::Read => read(),\n        _ => todo!(\"2AB: step\"),\n    }\n    0\n}\n";
         assert_eq!(cut(DISPATCH, &Exercise { given, ..of("step") }).unwrap(), (6, want.to_owned()));
+    }
+
+    #[test]
+    fn project_4_is_that_of_the_go_course() {
+        let lessons = all().unwrap();
+        let names =
+            |words| chosen(&lessons, words).unwrap().iter().map(|it| &*it.name).collect::<Vec<_>>();
+        assert_eq!(names("4"), ["4a", "4b", "4c"]);
+        assert_eq!(names("4,4D"), ["4a", "4b", "4c", "4d"]);
     }
 
     #[test]

@@ -17,7 +17,7 @@ fn course(directory: &Path, from: &str, bug: &str) -> Result<String, String> {
 }
 
 fn source(workspace: &Path, file: &str) -> String {
-    fs::read_to_string(workspace.join("components").join(file)).expect("the file is there")
+    fs::read_to_string(workspace.join(file)).expect("the file is there")
 }
 
 #[test]
@@ -30,7 +30,11 @@ fn every_exercise_has_its_function_and_is_in_the_handout() {
         let handout = fs::read_to_string(handout).unwrap();
         for exercise in &lesson.exercises {
             let todo = exercise.marker(&lesson.name);
-            let own = if lesson.name == "6e" { "my-kv/src/lib.rs" } else { "my-raft/src/lib.rs" };
+            let own = if lesson.name == "6e" {
+                "components/my-kv/src/lib.rs"
+            } else {
+                "components/my-raft/src/lib.rs"
+            };
             let file = exercise.file.as_deref().unwrap_or(own);
             assert!(source(&directory, file).contains(&todo), "{todo}");
             assert!(handout.contains(&format!("`{}`", exercise.function)), "no handout has {todo}");
@@ -100,7 +104,7 @@ fn earlier_lessons_stay_solved() {
     let home = tempfile::tempdir().unwrap();
     let directory = home.path().join("mine");
     assert!(course(&directory, "3A", "").unwrap().contains("make project3a"));
-    let leader = source(&directory, "raft/src/leader.rs");
+    let leader = source(&directory, "components/raft/src/leader.rs");
     assert!(leader.contains("todo!(\"3A:") && !leader.contains("todo!(\"2"));
 }
 
@@ -122,7 +126,10 @@ fn mutant_applies_inside_a_repository_and_is_not_named() {
     let directory = home.path().join("mine");
     let said = course(&directory, "", "1").unwrap();
     assert!(said.contains("cargo test") && !said.contains("old-term-commit"), "{said}");
-    assert_ne!(source(&directory, "raft/src/leader.rs"), source(root(), "raft/src/leader.rs"));
+    assert_ne!(
+        source(&directory, "components/raft/src/leader.rs"),
+        source(root(), "components/raft/src/leader.rs")
+    );
     assert!(!directory.join("tests/mutants").exists());
 }
 
@@ -134,7 +141,7 @@ fn bad_input_says_what_to_do_and_writes_nothing() {
     let bugs = format!("1 to {}", bug::all(&lesson::all().unwrap()).unwrap().len());
     let cases = [
         (home.path(), "", "", "exists already"),
-        (&new, "7", "", "1, 2aa, 2ab, 2ac, 2b, 2c, 3a, 3b, 3c, 4a, 4b, 4c, 5, 6a"),
+        (&new, "7", "", "1, 2aa, 2ab, 2ac, 2b, 2c, 3a, 3b, 3c, 4a, 4b, 4c, 4d, 5, 6a"),
         (&new, "", "0", &bugs),
         (&new, "", "one", &bugs),
         (&new, "2b", "1", "either"),

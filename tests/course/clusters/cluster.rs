@@ -99,6 +99,12 @@ impl Cluster {
         &self.scheduler
     }
 
+    /// Returns the time of the clients.
+    #[cfg(feature = "coordinator")]
+    pub(crate) fn time(&self) -> &Arc<Time> {
+        &self.time
+    }
+
     /// Borrows the backend. Do not hold it across an await.
     pub(super) fn backend(&self) -> RefMut<'_, Box<dyn Backend>> {
         self.backend.borrow_mut()

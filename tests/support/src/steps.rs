@@ -41,7 +41,7 @@ pub fn check<T: Clone + Debug>(
 }
 
 /// Removes single steps until each remaining one is needed for the failure.
-fn shrink<T: Clone>(mut steps: Vec<T>, fails: impl Fn(&[T]) -> bool) -> Vec<T> {
+pub fn shrink<T: Clone>(mut steps: Vec<T>, fails: impl Fn(&[T]) -> bool) -> Vec<T> {
     loop {
         let length = steps.len();
         for position in (0..length).rev() {

@@ -270,14 +270,19 @@ fn copy_exercises<'a>(
     submission: &Path,
     fresh: &Path,
 ) -> Result<()> {
+    // An extra lesson counts only for itself. Otherwise an attempt at it could cost a point in a later lesson.
+    let lessons = lessons.filter(|lesson| !lesson.is_extra || lesson.name == graded.name);
     let exercises = lessons.flat_map(|lesson| &lesson.exercises);
     let mut wanted: Vec<_> =
-        exercises.filter_map(|it| Some(Path::new("components").join(it.file.as_ref()?))).collect();
+        exercises.filter_map(|it| it.file.as_ref().map(PathBuf::from)).collect();
     // A solution of the second track may have modules. An unfinished service must not break the build of earlier stages.
     let [raft, service] = OWN_CRATES.map(|name| Path::new("components").join(name).join("src"));
     wanted.push(raft);
     wanted.extend((graded.name == "6e").then_some(service));
     let mut files = files_in(submission, Path::new("components"))?;
+    if graded.exercises.iter().filter_map(|it| it.file.as_ref()).any(|it| it.starts_with("lib/")) {
+        files.extend(files_in(submission, Path::new("lib"))?);
+    }
     files.retain(|file| wanted.iter().any(|wanted| file.starts_with(wanted)));
     if files.is_empty() {
         return Err(

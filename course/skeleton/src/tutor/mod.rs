@@ -140,11 +140,10 @@ impl Tutor {
         let lessons = lesson::all_in(&root)?;
         let exercises = lessons.iter().flat_map(|lesson| &lesson.exercises);
         let files: BTreeSet<_> = exercises.filter_map(|it| it.file.clone()).collect();
-        let components = root.join("components");
-        let read = |file| fs::read_to_string(components.join(file)).ok();
+        let read = |file| fs::read_to_string(root.join(file)).ok();
         let mut sources: String = files.iter().filter_map(read).collect();
         for name in OWN_CRATES {
-            let directory = components.join(name).join("src");
+            let directory = root.join("components").join(name).join("src");
             sources += &read_module(&directory.join("lib.rs"), &directory);
         }
         Ok(Tutor { root, lessons, sources })
@@ -205,14 +204,15 @@ impl Tutor {
         let suite = Suite { root: &self.root, lesson: &lesson.name, options };
         let mut outcomes = Outcomes::new();
         let mut tests = Vec::new();
-        for (arguments, backend) in parts(lesson, options) {
+        let cluster = self.cluster_tests(lesson, &suite);
+        for (arguments, backend) in parts(lesson.unit.as_deref(), cluster, options) {
             let part = suite.tests(arguments, backend)?;
             merge(&mut outcomes, suite.run_each(&part));
             tests.extend(part);
         }
         suite.try_further_seeds(&tests, &mut outcomes)?;
         suite.remember_failed_seeds(&outcomes)?;
-        if let Some(cluster) = &lesson.cluster
+        if let Some(cluster) = cluster
             && options.is_real
             && all_pass(&outcomes)
         {
@@ -222,6 +222,18 @@ impl Tutor {
             merge(&mut outcomes, suite.run_each(&suite.tests(cluster, Backend::Real)?));
         }
         Ok(outcomes)
+    }
+
+    /// Returns the arguments of Cargo for the tests of a cluster.
+    fn cluster_tests<'a>(&self, lesson: &'a Lesson, suite: &Suite<'_>) -> Option<&'a str> {
+        if let Some(after) = &lesson.after {
+            let mut needed = self.lessons.iter().filter(|it| it.name == after.lesson);
+            if needed.all(|it| self.unwritten(it).is_empty()) {
+                return Some(&after.cluster);
+            }
+            suite.say(&format!("One test is left out until lesson {} is written.", after.lesson));
+        }
+        lesson.cluster.as_deref()
     }
 
     fn script(&self, name: &str, arguments: &[&str]) -> Result<()> {
@@ -241,9 +253,13 @@ impl Tutor {
 }
 
 /// Returns the arguments of Cargo for the tests of a lesson that need no real disks.
-fn parts<'a>(lesson: &'a Lesson, options: &Options) -> Vec<(&'a str, Backend)> {
-    let unit = lesson.unit.as_deref().map(|unit| (unit, Backend::None));
-    let cluster = lesson.cluster.as_deref().filter(|_| options.seeds != 0);
+fn parts<'a>(
+    unit: Option<&'a str>,
+    cluster: Option<&'a str>,
+    options: &Options,
+) -> Vec<(&'a str, Backend)> {
+    let unit = unit.map(|unit| (unit, Backend::None));
+    let cluster = cluster.filter(|_| options.seeds != 0);
     unit.into_iter().chain(cluster.map(|cluster| (cluster, Backend::Simulated))).collect()
 }
 

@@ -97,9 +97,10 @@ struct Backtrace {
 
 impl Backtrace {
     fn line(&mut self, place: String) -> Option<String> {
-        let is_support =
-            ["tests/support", "course/judge/src"].iter().any(|it| place.starts_with(it))
-                || place.contains("fixture.rs");
+        let is_support = ["tests/support", "course/judge/src", "course/coordinator/src"]
+            .iter()
+            .any(|it| place.starts_with(it))
+            || place.contains("fixture.rs");
         // The C library also has relative paths.
         if is_support || !place.contains(".rs:") || place == self.last_place {
             return None;
@@ -175,7 +176,7 @@ pub(super) fn expectation(package: &Path, test: &str) -> Option<String> {
     let module = module.replace("::", "/");
     let mut files = Vec::new();
     for module in Path::new(&module).ancestors().filter(|it| !it.as_os_str().is_empty()) {
-        for directory in ["src", ".", "tests/served", "tests/stages"] {
+        for directory in ["src", ".", "tests", "tests/served", "tests/stages"] {
             let path = package.join(directory).join(module);
             files.extend([path.with_extension("rs"), path.join("mod.rs")]);
         }

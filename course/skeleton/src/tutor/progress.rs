@@ -74,15 +74,18 @@ impl Tutor {
         let options = quiet_options()?;
         let is_json = number("JSON", 0)? != 0;
         let mut next = None;
+        let mut do_earlier_pass = true;
         let mut rows = Vec::new();
         for lesson in &self.lessons {
             if !is_json {
                 print!("{:5}{:34}", lesson.name, lesson.title);
                 stdout().flush()?;
             }
-            let row = self.row(lesson, &options, next.is_none());
+            let row = self.row(lesson, &options, do_earlier_pass);
             if row.state != State::Passes {
                 next.get_or_insert(&lesson.name);
+                // No later lesson needs an extra one.
+                do_earlier_pass &= lesson.is_extra;
             }
             if !is_json {
                 println!("{}", row.text(lesson));

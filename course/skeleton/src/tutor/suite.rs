@@ -144,8 +144,9 @@ impl Suite<'_> {
         if backend != Backend::None {
             cargo.args(variable("CLUSTER_OPTIONS"));
         }
-        if backend != Backend::Real {
-            cargo.arg("--no-default-features");
+        cargo.arg("--no-default-features");
+        if backend == Backend::Real {
+            cargo.arg("--features=rocksdb");
         }
         if self.options.is_quiet {
             cargo.arg("--color=never");

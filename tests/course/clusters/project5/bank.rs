@@ -24,17 +24,17 @@ const LOCKS_MAX: usize = 20;
 #[derive(Default)]
 pub(super) struct Bank {
     last_ts: Cell<u64>,
-    history: RefCell<Vec<Transaction>>,
+    pub(super) history: RefCell<Vec<Transaction>>,
     /// The transactions whose commit had no response, each with its primary key.
-    undetermined: RefCell<Vec<(Transaction, Bytes)>>,
+    pub(super) undetermined: RefCell<Vec<(Transaction, Bytes)>>,
 }
 
-fn key(account: usize) -> Bytes {
+pub(super) fn key(account: usize) -> Bytes {
     Bytes::from(KEYS[account])
 }
 
 impl Bank {
-    fn next_ts(&self, service: &Service) -> u64 {
+    pub(super) fn next_ts(&self, service: &Service) -> u64 {
         let now_ms = u64::try_from(service.cluster.now().as_millis()).expect("a test is short");
         self.last_ts.update(|last| (last + 1).max(now_ms * proto::Timestamp::PER_MS));
         self.last_ts.get()
@@ -47,13 +47,7 @@ impl Bank {
             let audit = self.audit(service).await;
             self.history.borrow_mut().extend(audit);
         } else if let Some(mut transfer) = self.read(service, [from, to]).await {
-            for (&(account, before), change) in transfer.reads.iter().zip([-1, 1]) {
-                let after = Balance { amount: before.amount + change, writer: transfer.start_ts };
-                // An empty account is deleted.
-                transfer
-                    .writes
-                    .push((account, if after.amount == 0 { Balance::default() } else { after }));
-            }
+            transfer.move_money();
             self.commit(service, transfer).await;
         }
     }

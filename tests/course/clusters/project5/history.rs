@@ -55,6 +55,17 @@ pub(super) struct Transaction {
     pub(super) writes: Vec<(usize, Balance)>,
 }
 
+impl Transaction {
+    /// Writes the two accounts that it has read, and so moves money from the first to the second.
+    pub(super) fn move_money(&mut self) {
+        for (&(account, before), change) in self.reads.iter().zip([-1, 1]) {
+            let after = Balance { amount: before.amount + change, writer: self.start_ts };
+            // An empty account is deleted.
+            self.writes.push((account, if after.amount == 0 { Balance::default() } else { after }));
+        }
+    }
+}
+
 /// Returns the number of commits.
 pub(super) fn check(history: &[Transaction]) -> Verdict<usize> {
     // For each account, the values by their commit timestamps.

@@ -3,6 +3,8 @@
 #![expect(clippy::print_stdout, reason = "the verdict is the result of the lesson")]
 
 mod bank;
+#[cfg(feature = "coordinator")]
+mod coordinator;
 mod history;
 mod service;
 

@@ -17,7 +17,7 @@ use crate::client::header;
 use crate::cluster::{Cluster, millis};
 
 const FAULTS: usize = 48;
-const TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How often a request that may be repeated is sent.
 const ATTEMPTS: usize = 10;
@@ -39,6 +39,11 @@ impl Service {
         let storage = Replicated::new(self.cluster.backend().router(store));
         let kv = Kv::new(Arc::new(storage), Limits::default());
         self.running.borrow_mut().insert(store, Rc::new(kv));
+    }
+
+    /// Returns the `Kv` of a store, unless the store is down.
+    pub(super) fn kv(&self, store: StoreId) -> Option<Rc<Kv>> {
+        self.running.borrow().get(&store).cloned()
     }
 
     fn pick<T: Clone>(&self, items: &[T]) -> T {
@@ -63,7 +68,7 @@ impl Service {
         let leader =
             scheduler.leader(region.region_id()).filter(|_| self.pick(&[true, true, true, false]));
         let peer = leader.unwrap_or_else(|| self.pick(&region.peers));
-        let kv = Rc::clone(self.running.borrow().get(&peer.on_store())?);
+        let kv = self.kv(peer.on_store())?;
         let region_epoch = Some(region.epoch());
         let context =
             Context { region_id: region.id, region_epoch, peer: Some(peer), ..Context::default() };

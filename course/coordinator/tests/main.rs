@@ -1,0 +1,3 @@
+//! The tests of lesson 4D.
+
+mod project4d;
