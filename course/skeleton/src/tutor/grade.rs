@@ -281,7 +281,8 @@ fn copy_exercises<'a>(
     wanted.extend((graded.name == "6e").then_some(service));
     let mut files = files_in(submission, Path::new("components"))?;
     if graded.exercises.iter().filter_map(|it| it.file.as_ref()).any(|it| it.starts_with("lib/")) {
-        files.extend(files_in(submission, Path::new("lib"))?);
+        let missing = |error| format!("{error}; lesson {} needs this directory", graded.name);
+        files.extend(files_in(submission, Path::new("lib")).map_err(missing)?);
     }
     files.retain(|file| wanted.iter().any(|wanted| file.starts_with(wanted)));
     if files.is_empty() {
