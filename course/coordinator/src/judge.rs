@@ -70,8 +70,8 @@ pub(crate) struct Txn {
     pub(crate) resolves: usize,
     /// The number of its locks that were left when all clients had ended.
     pub(crate) locks_left: usize,
-    /// Whether the store has refused one of its requests.
-    pub(crate) was_refused: bool,
+    /// Whether the store has aborted one of its requests.
+    pub(crate) was_aborted: bool,
     /// Whether that was a request in the background, which would have removed its locks.
     may_leave_locks: bool,
     /// The keys of which the client knows that they are locked.
@@ -178,10 +178,10 @@ impl Judge {
         })
     }
 
-    /// Notes that the store has refused a request for good.
-    pub(crate) fn on_refusal(&mut self, name: Name, request: &AnyRequest) {
+    /// Notes that the store has aborted a request.
+    pub(crate) fn on_abort(&mut self, name: Name, request: &AnyRequest) {
         let txn = self.txn(name);
-        txn.was_refused = true;
+        txn.was_aborted = true;
         txn.may_leave_locks |= txn.report.is_some() && !txn.is_commit_of_primary(request);
     }
 
@@ -251,7 +251,8 @@ impl Judge {
                         "{name} has committed {primary} at {decided}, and {key} at {at}."
                     ))
                 }
-                _ => continue,
+                (None, State::Nothing | State::Locked { .. } | State::RolledBack)
+                | (Some(_), State::Locked { .. } | State::Committed(_)) => continue,
             });
         }
         Ok(())
@@ -330,7 +331,7 @@ impl Judge {
                 let mut others = self.txns.iter().filter(|(other, _)| **other != name);
                 let has_rival = others.any(|(_, other)| other.writes.keys().any(|key| txn.writes.contains_key(key)));
                 let is_conflict = has_rival && matches!(cause, Cause::Conflict(_) | Cause::Locked { .. });
-                let has_reason = is_conflict || txn.has_expired || txn.was_refused;
+                let has_reason = is_conflict || txn.has_expired || txn.was_aborted;
 PROGRESS.require(has_reason || !self.is_calm, || {
                     format!("{name} has had no conflict, and time enough, but has failed with: {cause}.")
                 })

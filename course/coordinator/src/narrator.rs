@@ -160,7 +160,8 @@ impl Judge {
                 });
                 format!("resolve {keys} for {}, as {outcome}", self.name(it.start_version))
             }
-            _ => format!("extend the lock of {keys}"),
+            AnyRequest::TxnHeartBeat(_) => format!("extend the lock of {keys}"),
+            other => format!("{other:?}"),
         }
     }
 
@@ -191,7 +192,7 @@ impl Judge {
                 };
                 (it.error.as_deref(), status)
             }
-            _ => (None, "done".to_owned()),
+            other => (None, format!("{other:?}")),
         };
         error.map_or(success, |error| self.describe_error(error))
     }
@@ -214,7 +215,7 @@ impl Judge {
         } else if error.abort.is_empty() {
             "its lock is gone".to_owned()
         } else {
-            format!("refused: {}", error.abort)
+            format!("aborted: {}", error.abort)
         }
     }
 

@@ -66,7 +66,7 @@ pub enum Fault {
     Election,
     /// From now on, the region of this key has no leader for so many milliseconds.
     Outage(&'static str, u64),
-    /// The store refuses it for good, and says nothing about the transaction.
+    /// The store aborts it: a retry would not help, and the error says nothing about the transaction.
     Abort,
 }
 
@@ -118,7 +118,7 @@ impl fmt::Display for Step {
                         f,
                         "from {request} on, the region of {key} has no leader for {ms} ms"
                     ),
-                    Fault::Abort => write!(f, "the store refuses {request}"),
+                    Fault::Abort => write!(f, "the store aborts {request}"),
                 }
             }
         }

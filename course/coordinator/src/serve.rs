@@ -35,7 +35,7 @@ pub async fn serve(
     }
 }
 
-/// Returns the response with which a store refuses a request for good.
+/// Returns the response with which a store aborts a request, which the client must not retry.
 pub(crate) fn abort(request: &AnyRequest, reason: &str) -> AnyResponse {
     rejection(request, KeyError { abort: reason.to_owned(), ..KeyError::default() })
 }

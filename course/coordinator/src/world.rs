@@ -63,9 +63,9 @@ impl Outcome<'_> {
         self.judge.txns[&client].locks_left
     }
 
-    /// Returns whether the store has refused a request of a client.
-    pub fn was_refused(&self, client: Name) -> bool {
-        self.judge.txns[&client].was_refused
+    /// Returns whether the store has aborted a request of a client.
+    pub fn was_aborted(&self, client: Name) -> bool {
+        self.judge.txns[&client].was_aborted
     }
 
     /// Returns the number of requests that a client has sent, without its heartbeats.
@@ -81,7 +81,7 @@ struct Fate {
     label: String,
     is_lost: bool,
     loses_response: bool,
-    is_refused: bool,
+    is_aborted: bool,
     delay: Duration,
     repeats_after: Option<Duration>,
 }
@@ -271,7 +271,7 @@ impl World {
                 Fault::Split(key) => self.store.borrow_mut().split(key),
                 Fault::Election => self.depose_leaders(&ACCOUNTS, ELECTION_MS),
                 Fault::Outage(key, ms) => self.depose_leaders(&[key], ms),
-                Fault::Abort => fate.is_refused = true,
+                Fault::Abort => fate.is_aborted = true,
             }
         }
         Some(fate)
@@ -350,8 +350,8 @@ impl World {
     ) -> Result<AnyResponse, Failure> {
         let response = if self.is_leaderless(context.region_id) {
             Err(Failure::NotLeader { leader: None })
-        } else if fate.is_refused {
-            self.judge().on_refusal(name, request);
+        } else if fate.is_aborted {
+            self.judge().on_abort(name, request);
             Ok(serve::abort(request, "the store cannot read the key"))
         } else {
             self.store.borrow().execute(context, request)

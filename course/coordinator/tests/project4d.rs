@@ -154,7 +154,7 @@ fn failure_of_a_prewrite() {
     }
 }
 
-/// A store may refuse any request. Before the commit point the transaction then fails, and after it the transaction does not.
+/// A store may abort any request. Before the commit point the transaction then fails, and after it the transaction does not.
 #[test]
 fn failure_of_a_store() {
     under(Abort, &transfer(), only_the_rules);
@@ -166,8 +166,8 @@ fn failure_of_a_rollback() {
     let script =
         [Boundary("bob"), Boundary("dan"), Begin('A', 0, Overwrite(vec!["ann", "bob", "dan"]))];
     // The start timestamp, three prewrites and the commit timestamp come first. So this is the commit, and then a rollback.
-    let refusals = [6, 7].map(|number| Step::Fault('A', number, Abort));
-    check(&Test::current(), &and(&script, refusals), |outcome| {
+    let aborts = [6, 7].map(|number| Step::Fault('A', number, Abort));
+    check(&Test::current(), &and(&script, aborts), |outcome| {
         assert_eq!(outcome.locks_left('A'), 1, "the number of locks that A has left");
     });
 }
@@ -329,7 +329,7 @@ fn lock_without_a_primary() {
     }
 }
 
-/// The requests with which a reader resolves a lock are retried like any other. If a store refuses one, the read fails.
+/// The requests with which a reader resolves a lock are retried like any other. If a store aborts one, the read fails.
 #[test]
 fn lock_is_resolved_under_faults() {
     for pause_ms in [Some(10), None] {
@@ -340,7 +340,7 @@ fn lock_is_resolved_under_faults() {
         }
         under(Abort, &script, |outcome| {
             let has_failed = outcome.report('A').is_some_and(|report| report.result.is_err());
-            assert!(has_failed || !outcome.was_refused('A'), "A has ignored the error of a store.");
+            assert!(has_failed || !outcome.was_aborted('A'), "A has ignored the error of a store.");
         });
     }
 }

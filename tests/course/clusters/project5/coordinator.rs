@@ -30,7 +30,8 @@ fn your_client_has_snapshot_isolation() {
         let client = start_client(&service, &bank);
         let commits = Rc::new(Cell::new(0));
         let operation = {
-            let (bank, commits) = (Rc::clone(&bank), Rc::clone(&commits));
+            let bank = Rc::clone(&bank);
+            let commits = Rc::clone(&commits);
             async move |service: &Service| {
                 let [from, to] = [service.pick_key(), service.pick_key()];
                 if from == to || service.cluster.chance(|rng| rng.chance(1, 4)) {
@@ -94,7 +95,8 @@ fn start_client(service: &Rc<Service>, bank: &Rc<Bank>) -> Client<Link> {
     let cluster = Rc::clone(&service.cluster);
     let (client, mut calls) =
         connect(cluster.time(), config, cluster.chance(|rng| rng.fork("client")));
-    let (service, bank) = (Rc::clone(service), Rc::clone(bank));
+    let service = Rc::clone(service);
+    let bank = Rc::clone(bank);
     cluster.spawn(async move {
         while let Some(call) = calls.recv().await {
             service.cluster.spawn(answer(Rc::clone(&service), Rc::clone(&bank), call));
