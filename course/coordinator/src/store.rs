@@ -1,9 +1,7 @@
 //! One store with all regions. A region here is only a range with an epoch, and a request takes no time.
 
 use std::collections::BTreeMap;
-use std::pin::pin;
 use std::sync::Arc;
-use std::task::{Context as TaskContext, Poll, Waker};
 
 use bytes::Bytes;
 use engine::{Cf, Engine, KeyRange, Layout, MemoryEngine};
@@ -17,6 +15,7 @@ use rpc::keys::encode;
 use storage::mvcc::{Lock, Write, WriteKind, decode_user_key, split_key};
 use storage::txn::{Commit, Mutation, Prewrite};
 use storage::{Kv, Limits, Standalone};
+use test_support::futures::wait;
 use test_support::property::{Property, enforce};
 
 use crate::script::ACCOUNTS;
@@ -73,9 +72,9 @@ impl Store {
         let mutations = keys.iter().map(|key| Mutation::Put(key.clone(), BALANCE.into())).collect();
         let prewrite =
             Prewrite { mutations, primary: keys[0].clone(), start_ts, ..Default::default() };
-        finish(kv.run(&context, prewrite)).expect("the prewrite of lesson 4B works");
+        wait(kv.run(&context, prewrite)).expect("the prewrite of lesson 4B works");
         let commit = Commit { keys, start_ts, commit_ts: OPENED_AT };
-        finish(kv.run(&context, commit)).expect("the commit of lesson 4B works");
+        wait(kv.run(&context, commit)).expect("the commit of lesson 4B works");
         let region = Region {
             id: 1,
             region_epoch: Some(RegionEpoch { conf_ver: 1, version: 1 }),
@@ -142,7 +141,7 @@ impl Store {
                 );
             }
         }
-        finish(serve(&self.kv, context, &request))
+        wait(serve(&self.kv, context, &request))
     }
 
     pub(crate) fn records(&self) -> Records {
@@ -203,17 +202,5 @@ pub(crate) fn keys_of(request: &AnyRequest) -> Vec<Bytes> {
         AnyRequest::ResolveLock(it) => it.keys.clone(),
         AnyRequest::TxnHeartBeat(it) => vec![it.primary_lock.clone()],
         _ => Vec::new(),
-    }
-}
-
-/// Runs a request to its end. It may yield, but it waits for nothing, because no other request runs meanwhile.
-fn finish<T>(request: impl Future<Output = T>) -> T {
-    let mut request = pin!(request);
-    loop {
-        if let Poll::Ready(output) =
-            request.as_mut().poll(&mut TaskContext::from_waker(Waker::noop()))
-        {
-            return output;
-        }
     }
 }

@@ -9,6 +9,7 @@ pub mod etcd;
 #[cfg(feature = "stores")]
 pub mod executor;
 pub mod files;
+pub mod futures;
 pub mod fuzz;
 pub mod property;
 pub mod registers;

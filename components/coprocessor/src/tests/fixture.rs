@@ -1,8 +1,6 @@
 //! A region in memory with some rows, and functions that send requests to it.
 
-use std::pin::pin;
 use std::sync::Arc;
-use std::task::{Context as TaskContext, Poll, Waker};
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -11,6 +9,7 @@ use proto::kvrpcpb::Context;
 use proto::tipb::{ColumnInfo, DagRequest, SelectResponse};
 use storage::txn::{Commit, Mutation, Prewrite};
 use storage::{Kv, Limits, Standalone, Unlimited};
+pub(super) use test_support::futures::wait;
 
 use crate::datum::{Datum, DatumRef};
 use crate::{ANALYZE, DAG, Interrupt, Options, Response, respond, row, table};
@@ -40,19 +39,6 @@ pub(super) struct Fixture {
     pub(super) kv: Kv,
     pub(super) options: Options,
     clock: u64,
-}
-
-/// Waits for a future that does not depend on other threads.
-pub(super) fn wait<T>(future: impl Future<Output = T>) -> T {
-    let mut context = TaskContext::from_waker(Waker::noop());
-    let mut future = pin!(future);
-    // Long work yields, but never blocks.
-    for _ in 0..1000 {
-        if let Poll::Ready(value) = future.as_mut().poll(&mut context) {
-            return value;
-        }
-    }
-    panic!("an in-memory storage must not block");
 }
 
 impl Fixture {

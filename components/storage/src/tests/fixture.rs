@@ -3,15 +3,14 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::task::{Context as TaskContext, Poll, Waker};
 
 use bytes::Bytes;
 use engine::{Cf, KeyRange, Op, WriteBatch};
 use parking_lot::Mutex;
 use proto::kvrpcpb::Context;
+pub(super) use test_support::futures::wait;
 
 use crate::backend::{Changes, Pending, Storage};
 use crate::mvcc::{Lock, Write, WriteKind, decode_user_key, encode_key, split_key};
@@ -19,21 +18,6 @@ use crate::pipeline::{Command, Response};
 use crate::testing::Wrapper;
 use crate::txn::{CheckStatus, Commit, Mutation, Prewrite, Rollback};
 use crate::{KeyError, Kv, Limits, Result, Standalone};
-
-/// How often a future is polled before the test fails.
-const POLLS_MAX: usize = 1_000_000;
-
-/// Waits for a future that does not depend on other threads.
-pub(super) fn wait<T>(future: impl Future<Output = T>) -> T {
-    let mut future = pin!(future);
-    let mut context = TaskContext::from_waker(Waker::noop());
-    for _ in 0..POLLS_MAX {
-        if let Poll::Ready(value) = future.as_mut().poll(&mut context) {
-            return value;
-        }
-    }
-    panic!("a call waits forever");
-}
 
 /// A storage in memory that records which keys the commands have written, and checks that they held
 /// the latches.
