@@ -68,6 +68,8 @@ pub(crate) struct Txn {
     pub(crate) prewrites: Vec<usize>,
     /// The number of its requests that resolve other transactions' locks.
     pub(crate) resolves: usize,
+    /// The number of its requests that roll its own locks back.
+    pub(crate) rollbacks: usize,
     /// The number of its locks that were left when all clients had ended.
     pub(crate) locks_left: usize,
     /// Whether the store has aborted one of its requests.
@@ -159,6 +161,7 @@ impl Judge {
         })?;
         txn.open_commits += u32::from(txn.is_commit_of_primary(request));
         txn.resolves += usize::from(matches!(request, AnyRequest::ResolveLock(_)));
+        txn.rollbacks += usize::from(matches!(request, AnyRequest::BatchRollback(_)));
         let AnyRequest::Prewrite(prewrite) = request else { return Ok(()) };
         let mutations = &prewrite.mutations;
         txn.prewrites.push(mutations.len());
@@ -332,7 +335,7 @@ impl Judge {
                 let has_rival = others.any(|(_, other)| other.writes.keys().any(|key| txn.writes.contains_key(key)));
                 let is_conflict = has_rival && matches!(cause, Cause::Conflict(_) | Cause::Locked { .. });
                 let has_reason = is_conflict || txn.has_expired || txn.was_aborted;
-PROGRESS.require(has_reason || !self.is_calm, || {
+                PROGRESS.require(has_reason || !self.is_calm, || {
                     format!("{name} has had no conflict, and time enough, but has failed with: {cause}.")
                 })
             }

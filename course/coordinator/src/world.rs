@@ -58,6 +58,11 @@ impl Outcome<'_> {
         self.judge.txns[&client].resolves
     }
 
+    /// Returns the number of requests with which a client has rolled its own locks back.
+    pub fn rollbacks(&self, client: Name) -> usize {
+        self.judge.txns[&client].rollbacks
+    }
+
     /// Returns the number of locks that a client has left to the last reader.
     pub fn locks_left(&self, client: Name) -> usize {
         self.judge.txns[&client].locks_left

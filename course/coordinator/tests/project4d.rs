@@ -172,6 +172,17 @@ fn failure_of_a_rollback() {
     });
 }
 
+/// A rollback has batches like any other phase, so each region gets one request.
+#[test]
+fn failure_in_several_regions() {
+    // The start timestamp, two prewrites and the commit timestamp come first. So request 5 is the commit.
+    let script =
+        [Boundary("dan"), Begin('A', 0, Overwrite(ACCOUNTS.to_vec())), Step::Fault('A', 5, Abort)];
+    check(&Test::current(), &script, |outcome| {
+        assert_eq!(outcome.rollbacks('A'), 2, "the number of requests that roll A back");
+    });
+}
+
 /// If one region stays down, the client still removes its locks from the other regions, whether it commits or fails.
 #[test]
 fn failure_of_a_region() {
@@ -229,6 +240,20 @@ fn lock_of_a_large_transaction() {
             resolves <= 2,
             "There are two regions, but the reader has resolved locks {resolves} times."
         );
+    });
+}
+
+/// A reader that finds the primary lock of a large transaction also resolves the other locks in its region.
+#[test]
+fn lock_of_a_large_transaction_at_its_primary() {
+    // A dies before it asks for its commit timestamp.
+    let script = [
+        Begin('A', 0, Load(vec!["ann", "bob"], 9, 4)),
+        Step::Fault('A', 3, Crash),
+        Begin('B', 3500, Audit(vec!["ann/00"])),
+    ];
+    check(&Test::current(), &script, |outcome| {
+        assert_eq!(outcome.locks_left('A'), 0, "the number of locks of A that B has left");
     });
 }
 
@@ -338,6 +363,12 @@ fn lock_is_resolved_under_faults() {
         for fault in [LoseRequest, LoseResponse, Split("cat"), Election] {
             under(fault, &script, |outcome| succeeds(outcome, 'A'));
         }
+        let usual = Cell::new(0);
+        check(&Test::current(), &script, |outcome| usual.set(outcome.requests('A')));
+        under(LoseRequest, &script, |outcome| {
+            let more = outcome.requests('A').saturating_sub(usual.get());
+            assert!(more <= 1, "Only the lost request is repeated, but A has sent {more} more.");
+        });
         under(Abort, &script, |outcome| {
             let has_failed = outcome.report('A').is_some_and(|report| report.result.is_err());
             assert!(has_failed || !outcome.was_aborted('A'), "A has ignored the error of a store.");
