@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 
 use util_core::Rng;
 
+use crate::clock::RATES;
+use crate::cluster::TICK_MILLIS;
 use crate::group::Group;
 use crate::history::{Event, Setup, Stage};
 use crate::network::Address;
@@ -19,8 +21,14 @@ pub(crate) const KEYS: u64 = 2;
 /// An exchange ends after this many deliveries, even if the nodes are not quiet.
 const DELIVERIES_MAX: u64 = 150;
 
+/// With more messages on their way, a candidate stops repeating its requests.
+const IN_FLIGHT_MAX: usize = 30;
+
 /// The most commands that are proposed at the same instant.
 const BURST_MAX: u64 = 24;
+
+/// For how long a candidate tries to get the votes of nodes that respect a lease.
+const LEASE_MILLIS_MAX: u64 = 2 * ELECTION_TICKS as u64 * TICK_MILLIS;
 
 /// The chances of a fault after an event, in [`Odds::OF`]. Each schedule has its own, because faults mask each other.
 struct Odds {
@@ -28,6 +36,9 @@ struct Odds {
     duplicate: u64,
     old_messages: u64,
     restart: u64,
+    busy: u64,
+    lag: u64,
+    read: u64,
     /// One for each node, so that a follower may compact more than its leader.
     compact: BTreeMap<NodeId, u64>,
 }
@@ -44,6 +55,9 @@ impl Odds {
             duplicate: draw(Stage::Elections, &[0, 0, 1, 4]),
             old_messages: draw(Stage::Elections, &[0, 1, 3, 8]),
             restart: draw(Stage::Persistence, &[0, 2, 8, 32]),
+            busy: draw(Stage::Reads, &[0, 0, 8, 24]),
+            lag: draw(Stage::Reads, if setup.clients > 0 { &[0, 4, 16] } else { &[0] }),
+            read: draw(Stage::Reads, if setup.clients > 0 { &[0] } else { &[0, 4, 16] }),
             compact: setup.nodes().map(|id| (id, draw(Stage::Snapshots, &[0, 2, 8, 32]))).collect(),
         }
     }
@@ -73,11 +87,18 @@ impl<'a, N: Node, S: Service> Adversary<'a, N, S> {
             // A snapshot only gets old if its node stops compacting for a while.
             self.odds.compact = Odds::draw(&mut self.rng, self.group.setup).compact;
             let candidate = self.choose_candidate();
+            if self.group.setup.has_clocks() {
+                self.prepare_race(candidate);
+            }
             self.elect(candidate);
+            if self.group.setup.stage >= Stage::Reads && self.rng.chance(1, 2) {
+                self.commit_at_once(candidate);
+            }
             for _ in 0..self.rng.below(4) {
                 // A deposed leader goes on until it hears of the new term.
                 let leader = if self.rng.chance(1, 6) { self.any(Role::Leader) } else { None };
                 self.lead(leader.unwrap_or(candidate));
+                self.read_at_leaders();
             }
         }
     }
@@ -121,6 +142,26 @@ impl<'a, N: Node, S: Service> Adversary<'a, N, S> {
         earlier.filter(|_| self.rng.chance(1, 2)).unwrap_or(other)
     }
 
+    /// Lets the last leader renew its lease at the moment at which the timer of a candidate is about to expire.
+    fn prepare_race(&mut self, candidate: NodeId) {
+        let leader = self.leaders.last().copied();
+        // A lease is most likely to last too long if the clock of its leader is slow, and all others are fast.
+        let is_worst_case = self.rng.chance(2, 3);
+        for id in self.group.setup.nodes() {
+            let is_slow = if is_worst_case { Some(id) == leader } else { self.rng.chance(1, 2) };
+            self.group.play(Event::Drift(id, if is_slow { *RATES.start() } else { *RATES.end() }));
+        }
+        // The candidate misses its ticks in this time, so that it can get them all at once.
+        self.group.play(Event::Time(self.group.now + 2 * LEASE_MILLIS_MAX));
+        let Some(leader) = leader.filter(|it| *it != candidate) else { return };
+        let others: Vec<_> = self.group.setup.nodes().filter(|id| *id != candidate).collect();
+        for _ in 0..self.rng.range(1..3) {
+            self.play(leader, Event::Timeout(leader));
+            let deliveries = self.rng.range(1..8 * self.group.setup.size);
+            self.exchange(&others, deliveries, |_| false);
+        }
+    }
+
     /// Lets a node campaign until it has won, and no longer.
     fn elect(&mut self, candidate: NodeId) {
         let size = self.group.setup.size;
@@ -131,6 +172,7 @@ impl<'a, N: Node, S: Service> Adversary<'a, N, S> {
         }
         // The first attempts of a node that lags only teach it the term.
         for _ in 0..3 {
+            let sent_before = self.group.network.all().len();
             self.play(candidate, Event::Timeout(candidate));
             let is_elected = |it: &Self| {
                 let is_latest = partition.iter().all(|id| it.term(*id) <= it.term(candidate));
@@ -139,9 +181,51 @@ impl<'a, N: Node, S: Service> Adversary<'a, N, S> {
             let deliveries =
                 if self.rng.chance(1, 5) { self.rng.below(size) } else { DELIVERIES_MAX };
             self.exchange(&partition, deliveries, is_elected);
+            if self.group.setup.has_clocks() && deliveries == DELIVERIES_MAX {
+                self.insist(candidate, &partition, sent_before, is_elected);
+            }
             if is_elected(self) {
                 return self.leaders.push(candidate);
             }
+        }
+    }
+
+    /// Repeats what a candidate has sent since the message `first`, while the time passes. The candidate so wins as
+    /// soon as its voters allow it, which is when a lease that is too long does harm.
+    fn insist(
+        &mut self,
+        candidate: NodeId,
+        partition: &[NodeId],
+        first: usize,
+        is_elected: impl Fn(&Self) -> bool,
+    ) {
+        let sent = self.group.network.all()[first..].iter().map(|envelope| envelope.address);
+        let requests: Vec<_> = sent.filter(|address| address.from == candidate).collect();
+        let voters: Vec<_> = partition.iter().copied().filter(|id| *id != candidate).collect();
+        let step = *self.rng.pick(&[3, TICK_MILLIS, TICK_MILLIS]).expect("there are choices");
+        if self.rng.chance(1, 4) {
+            for id in &voters {
+                self.group.play(Event::Crash(*id));
+                self.group.play(Event::Start(*id));
+            }
+        }
+        for _ in 0..LEASE_MILLIS_MAX / step {
+            // Some voter knows a later term, or the candidate has won.
+            if voters.iter().any(|id| self.term(*id) > self.term(candidate)) || is_elected(self) {
+                return;
+            }
+            self.group.play(Event::Time(self.group.now + step));
+            for id in &voters {
+                if self.group.servers[id].timer.millis_until_tick() == 0 {
+                    self.group.play(Event::Tick(*id));
+                }
+            }
+            // Each of the adversary's reads may cause a broadcast, so an exchange need not end by itself.
+            if self.in_flight.len() > IN_FLIGHT_MAX {
+                return;
+            }
+            self.in_flight.extend(&requests);
+            self.exchange(partition, DELIVERIES_MAX, &is_elected);
         }
     }
 
@@ -183,21 +267,58 @@ impl<'a, N: Node, S: Service> Adversary<'a, N, S> {
     }
 
     fn give_work(&mut self, leader: NodeId) {
-        match self.group.setup.stage {
-            Stage::Elections => {}
-            Stage::Replication | Stage::Persistence | Stage::Snapshots => {
-                let most = if self.rng.chance(1, 16) { BURST_MAX } else { 3 };
-                (0..=self.rng.below(most)).for_each(|_| self.play(leader, Event::Propose(leader)));
-            }
-            Stage::Service => {
-                for client in self.group.setup.clients() {
-                    let operation = random_operation(&mut self.rng);
-                    if self.rng.chance(2, 3) && !self.group.play(Event::Invoke(client, operation)) {
-                        self.group.play(Event::Timeout(client));
-                    }
+        if self.group.setup.clients > 0 {
+            for client in self.group.setup.clients() {
+                let operation = random_operation(&mut self.rng);
+                if self.rng.chance(2, 3) && !self.group.play(Event::Invoke(client, operation)) {
+                    self.group.play(Event::Timeout(client));
                 }
             }
+        } else if self.group.setup.stage >= Stage::Replication {
+            let most = if self.rng.chance(1, 16) { BURST_MAX } else { 3 };
+            (0..=self.rng.below(most)).for_each(|_| self.play(leader, Event::Propose(leader)));
         }
+    }
+
+    /// Lets a new leader commit before any time passes, and out of sight of the other leaders, which then get reads.
+    fn commit_at_once(&mut self, leader: NodeId) {
+        let nodes = self.group.setup.nodes();
+        let partition: Vec<_> =
+            nodes.filter(|id| *id == leader || self.role(*id) != Role::Leader).collect();
+        self.give_work(leader);
+        self.exchange(&partition, DELIVERIES_MAX, |_| false);
+        self.read_at_leaders();
+    }
+
+    /// Begins reads at each node that believes that it leads, before and after it gets old acknowledgements.
+    fn read_at_leaders(&mut self) {
+        if self.group.setup.stage < Stage::Reads || self.group.setup.clients > 0 {
+            return;
+        }
+        for id in self.group.setup.nodes() {
+            if self.role(id) == Role::Leader {
+                self.play(id, Event::Read(id));
+                if self.rng.chance(1, 3) {
+                    self.deliver_old_messages(id);
+                    self.play(id, Event::Read(id));
+                }
+                self.group.play(Event::Ready(id));
+            }
+        }
+    }
+
+    /// Returns whether a fault with these odds strikes now. One that cannot strike draws no number, so that it does not
+    /// change the schedules of the stages without it.
+    fn strikes(&mut self, odds: u64) -> bool {
+        odds > 0 && self.rng.chance(odds, Odds::OF)
+    }
+
+    /// Puts the new messages in flight, and keeps only those for which `is_connected` holds.
+    fn collect(&mut self, is_connected: impl Fn(&Address) -> bool) {
+        let sent = self.group.network.all();
+        self.in_flight.extend(sent[self.collected..].iter().map(|envelope| envelope.address));
+        self.collected = sent.len();
+        self.in_flight.retain(is_connected);
     }
 
     /// Delivers messages within a partition, mostly in their order. A client reaches every node.
@@ -209,10 +330,14 @@ impl<'a, N: Node, S: Service> Adversary<'a, N, S> {
                 || (partition.contains(from) && partition.contains(to))
         };
         for _ in 0..deliveries {
-            let sent = self.group.network.all();
-            self.in_flight.extend(sent[self.collected..].iter().map(|envelope| envelope.address));
-            self.collected = sent.len();
-            self.in_flight.retain(is_connected);
+            self.collect(is_connected);
+            if self.in_flight.is_empty() {
+                // A busy node may have messages that nobody has seen yet.
+                for id in partition {
+                    self.group.play(Event::Ready(*id));
+                }
+                self.collect(is_connected);
+            }
             if self.in_flight.is_empty() || is_done(self) {
                 return;
             }
@@ -233,8 +358,23 @@ impl<'a, N: Node, S: Service> Adversary<'a, N, S> {
     /// Plays an event of a node or a client, and perhaps a fault right after it.
     fn play(&mut self, id: u64, event: Event) {
         let first_index = self.first_index(id);
+        let is_node = self.group.servers.contains_key(&id);
+        let stays_busy = is_node && self.strikes(self.odds.busy);
+        if stays_busy {
+            self.group.play(Event::Busy(id));
+        }
         self.group.play(event);
-        if self.group.servers.contains_key(&id) {
+        if is_node {
+            if !stays_busy {
+                self.group.play(Event::Ready(id));
+            }
+            if self.role(id) == Role::Leader && self.strikes(self.odds.read) {
+                self.group.play(Event::Read(id));
+            }
+            let is_lagging = self.group.servers[&id].backlog.is_some();
+            if self.strikes(self.odds.lag) {
+                self.group.play(if is_lagging { Event::Apply(id) } else { Event::Lag(id) });
+            }
             if self.rng.chance(self.odds.compact[&id], Odds::OF) {
                 self.group.play(Event::Compact(id));
             }

@@ -8,14 +8,18 @@ use test_support::trace::Kind;
 use util_core::Rng;
 
 use crate::adversary::{KEYS, random_operation};
+use crate::clock::{RATES, TICK};
 use crate::group::Group;
-use crate::history::{Event, Stage};
+use crate::history::{Event, Setup, Stage, is_client};
 use crate::network::Address;
-use crate::node::{Command, ELECTION_TICKS, Node, NodeId, Role, Status};
+use crate::node::{Command, ELECTION_TICKS, Node, NodeId, ReadId, Role, Status};
 use crate::service::{ClientId, Key, NoService, Operation, Service};
 
-/// The length of a tick in milliseconds.
-const TICK: u64 = 10;
+#[expect(clippy::cast_possible_truncation, reason = "a tick is short")]
+pub(crate) const TICK_MILLIS: u64 = TICK.as_millis() as u64;
+
+/// The milliseconds that a message takes on a healthy network.
+const LATENCY: Range<u64> = 1..4;
 
 /// How many ticks a majority may take to elect a leader, and a follower to catch up.
 const TICKS_MAX: u64 = 20 * ELECTION_TICKS as u64;
@@ -41,6 +45,14 @@ pub struct Cluster<'a, N: Node, S: Service = NoService> {
     last_arrived: BTreeMap<(u64, u64), Address>,
     /// Only nodes on the same side of a partition reach each other. A client reaches all.
     sides: BTreeMap<NodeId, u64>,
+    /// The nodes that are paused, each with the messages that wait for it.
+    paused: BTreeMap<NodeId, Vec<Address>>,
+    /// When the save of each busy node ends.
+    saving_until: BTreeMap<NodeId, u64>,
+    /// The milliseconds that a message takes between two nodes.
+    pub latency: Range<u64>,
+    /// The milliseconds that a save takes. The node gets calls meanwhile, but its messages and its next `Ready` wait.
+    pub save_millis: u64,
     /// Whether the network loses, duplicates and delays messages.
     pub is_unreliable: bool,
     /// Whether all nodes tick at the same instant.
@@ -54,12 +66,16 @@ impl<'a, N: Node, S: Service> Cluster<'a, N, S> {
     pub(crate) fn new(group: &'a mut Group<N, S>) -> Self {
         Cluster {
             rng: Rng::new(group.setup.seed).fork("cluster"),
-            now: group.events.len() as u64,
+            now: if group.setup.has_clocks() { group.now } else { group.events.len() as u64 },
             in_flight: BTreeMap::new(),
             collected: group.network.all().len(),
             delayed: BTreeMap::new(),
             last_arrived: BTreeMap::new(),
             sides: BTreeMap::new(),
+            paused: BTreeMap::new(),
+            saving_until: BTreeMap::new(),
+            latency: LATENCY,
+            save_millis: 0,
             is_unreliable: false,
             is_in_lockstep: false,
             compacts_every: None,
@@ -98,6 +114,16 @@ impl<'a, N: Node, S: Service> Cluster<'a, N, S> {
         self.group.network.all().len()
     }
 
+    /// Returns the number of saves of all nodes.
+    pub fn saves(&self) -> usize {
+        self.group.servers.values().map(|server| server.saves).sum()
+    }
+
+    /// Returns a number that the seed chooses.
+    pub fn random(&mut self, range: Range<u64>) -> u64 {
+        self.rng.range(range)
+    }
+
     /// Calls `test`, and returns the size of each message that is sent meanwhile, as text.
     pub fn message_sizes(&mut self, test: impl FnOnce(&mut Self)) -> Vec<usize> {
         let before = self.sent();
@@ -123,6 +149,11 @@ impl<'a, N: Node, S: Service> Cluster<'a, N, S> {
     /// Returns whether a client has begun an operation that has not returned.
     pub fn is_pending(&self, client: ClientId) -> bool {
         self.group.operations.pending(client).is_some()
+    }
+
+    /// Returns whether a node has confirmed a read that it has accepted.
+    pub fn is_confirmed(&self, read: ReadId) -> bool {
+        !self.group.reads.is_pending(read)
     }
 
     fn record_fault(&mut self, text: impl FnOnce() -> String) {
@@ -177,11 +208,58 @@ impl<'a, N: Node, S: Service> Cluster<'a, N, S> {
         }
     }
 
-    /// Ends all partitions, makes the network reliable, and starts all nodes.
+    /// Delivers the last `count` messages of a link again, at once and whatever the partitions are. `sent` is a result of
+    /// [`Cluster::sent`], and later messages are left out.
+    pub fn repeat(&mut self, from: NodeId, to: NodeId, count: usize, sent: usize) {
+        let all = self.group.network.all()[..sent].iter().map(|it| it.address);
+        let on_link = all.filter(|it| it.from == from && it.to == to);
+        let last: Vec<_> = on_link.rev().take(count).collect();
+        last.into_iter().rev().for_each(|address| self.play(Event::Deliver(address)));
+    }
+
+    /// Ends all partitions, makes the network reliable, and lets all nodes and services run.
     pub fn repair(&mut self) {
         self.heal();
         self.is_unreliable = false;
-        self.ids().into_iter().for_each(|id| self.start(id));
+        self.latency = LATENCY;
+        for id in self.ids() {
+            self.start(id);
+            self.resume(id);
+            self.play(Event::Ready(id));
+            while self.catch_up(id) {}
+        }
+    }
+
+    /// Gives a node neither ticks nor messages, until [`Cluster::resume`]. Its clock runs on.
+    pub fn pause(&mut self, id: NodeId) {
+        self.record_fault(|| format!("node {id} is paused"));
+        self.paused.entry(id).or_default();
+    }
+
+    /// Ends the pause of a node, which then gets the messages that have waited.
+    pub fn resume(&mut self, id: NodeId) {
+        let Some(waiting) = self.paused.remove(&id) else { return };
+        self.record_fault(|| format!("node {id} goes on"));
+        for address in waiting {
+            self.play(Event::Deliver(address));
+        }
+    }
+
+    /// Lets the clock of a node run at this percentage of the true time.
+    pub fn drift(&mut self, id: NodeId, rate: u32) {
+        assert!(RATES.contains(&rate), "a test must keep to the bound of the clocks");
+        self.play(Event::Drift(id, rate));
+    }
+
+    /// Lets the inputs of a service queue up, while its node goes on.
+    pub fn lag(&mut self, id: NodeId) {
+        self.play(Event::Lag(id));
+    }
+
+    /// Gives the next input to a service that lags, and returns whether it still lags.
+    pub fn catch_up(&mut self, id: NodeId) -> bool {
+        self.play(Event::Apply(id));
+        self.group.servers[&id].backlog.is_some()
     }
 
     /// Stops a node. Only its disk survives.
@@ -202,6 +280,13 @@ impl<'a, N: Node, S: Service> Cluster<'a, N, S> {
     /// Proposes a new command to a node, and returns it if the node has accepted it.
     pub fn propose(&mut self, id: NodeId) -> Option<Command> {
         self.play(Event::Propose(id));
+        self.group.accepted.take()
+    }
+
+    /// Begins a read at a node, and returns its id if the node has accepted it. It also reaches a paused node, as the first
+    /// thing that the node sees after its pause.
+    pub fn read(&mut self, id: NodeId) -> Option<ReadId> {
+        self.play(Event::Read(id));
         self.group.accepted.take()
     }
 
@@ -235,12 +320,20 @@ impl<'a, N: Node, S: Service> Cluster<'a, N, S> {
 
     /// Plays an event and the compactions that are then due, and sends their messages.
     fn play(&mut self, event: Event) {
+        let saves_before: Vec<_> = self.group.servers.values().map(|it| it.saves).collect();
+        self.group.play(Event::Time(self.now));
         self.group.play(event);
         if let Some(every) = self.compacts_every {
             for id in self.group.setup.nodes() {
                 if self.group.servers[&id].uncompacted() >= every {
                     self.group.play(Event::Compact(id));
                 }
+            }
+        }
+        for (id, saves) in self.group.setup.nodes().zip(saves_before) {
+            if self.save_millis > 0 && self.group.servers[&id].saves > saves {
+                self.group.play(Event::Busy(id));
+                self.saving_until.insert(id, self.now + self.save_millis);
             }
         }
         while let Some(envelope) = self.group.network.all().get(self.collected) {
@@ -251,8 +344,16 @@ impl<'a, N: Node, S: Service> Cluster<'a, N, S> {
 
     fn send(&mut self, address: Address) {
         let is_slow = self.is_unreliable && self.rng.chance(1, 10);
-        let delay = if is_slow { self.rng.range(1..40 * TICK) } else { self.rng.range(1..4) };
-        self.in_flight.entry(self.now + delay).or_default().push_back(address);
+        let latency = if is_slow {
+            1..40 * TICK_MILLIS
+        } else if is_client(address.from) || is_client(address.to) {
+            LATENCY
+        } else {
+            self.latency.clone()
+        };
+        let departure = self.saving_until.get(&address.from).copied().unwrap_or(self.now);
+        let arrival = departure + self.rng.range(latency);
+        self.in_flight.entry(arrival).or_default().push_back(address);
     }
 
     fn arrive(&mut self, address: Address) {
@@ -265,6 +366,8 @@ impl<'a, N: Node, S: Service> Cluster<'a, N, S> {
             trace.message(address, network.get(address).expect("it was sent").content.text(), true);
         } else if let Some(delayed) = self.delayed.get_mut(&(from, to)) {
             delayed.push(address);
+        } else if let Some(waiting) = self.paused.get_mut(&to) {
+            waiting.push(address);
         } else {
             self.play(Event::Deliver(address));
             // A duplicate does most harm right after the message that has superseded it.
@@ -284,16 +387,33 @@ impl<'a, N: Node, S: Service> Cluster<'a, N, S> {
         for address in self.in_flight.remove(&self.now).unwrap_or_default() {
             self.arrive(address);
         }
-        let phase = self.now % TICK;
-        if phase == 0 {
+        if self.now.is_multiple_of(TICK_MILLIS) {
             test_support::watchdog::feed();
             self.group.setup.clients().for_each(|id| self.play(Event::Tick(id)));
         }
         for id in self.group.setup.nodes() {
-            if phase == if self.is_in_lockstep { 0 } else { id } {
+            if self.is_tick_due(id) && !self.paused.contains_key(&id) {
                 self.play(Event::Tick(id));
             }
+            if self.saving_until.get(&id) == Some(&self.now) {
+                self.saving_until.remove(&id);
+                self.play(Event::Ready(id));
+            }
         }
+    }
+
+    fn is_tick_due(&self, id: NodeId) -> bool {
+        if self.group.setup.has_clocks() {
+            // The group learns of the time only with its next event.
+            self.group.now + self.group.servers[&id].timer.millis_until_tick() <= self.now
+        } else {
+            self.now % TICK_MILLIS == if self.is_in_lockstep { 0 } else { id }
+        }
+    }
+
+    /// Lets this number of milliseconds pass.
+    pub fn run_for_millis(&mut self, millis: u64) {
+        (0..millis).for_each(|_| self.advance());
     }
 
     /// Lets this number of ticks pass.
@@ -305,11 +425,11 @@ impl<'a, N: Node, S: Service> Cluster<'a, N, S> {
     pub fn wait<T>(&mut self, ticks: u64, look: impl Fn(&Self) -> Option<T>) -> Option<T> {
         let since = self.now;
         let before = self.sent();
-        (0..ticks * TICK).find_map(|_| {
+        (0..ticks * TICK_MILLIS).find_map(|_| {
             self.advance();
             if self.sent() - before > MESSAGES_MAX {
                 self.record_stall(since, &[]);
-                let ticks = (self.now - since) / TICK;
+                let ticks = (self.now - since) / TICK_MILLIS;
                 panic!(
                     "A group sends a few messages per tick and per command, \
                      but this one has sent {MESSAGES_MAX} in {ticks} ticks."
@@ -380,6 +500,23 @@ impl<'a, N: Node, S: Service> Cluster<'a, N, S> {
         );
     }
 
+    /// Begins a read at the leader of these nodes in every second tick, until one is confirmed. Returns that leader.
+    #[track_caller]
+    pub fn read_on(&mut self, ids: &[NodeId]) -> NodeId {
+        let since = self.now;
+        for _ in 0..TICKS_MAX / 2 {
+            let leader = self.leader_of(ids);
+            let read = self.read(leader);
+            if self.wait(2, |it| read.filter(|read| it.is_confirmed(*read))).is_some() {
+                return leader;
+            }
+        }
+        self.record_stall(since, &[]);
+        panic!(
+            "A connected leader confirms a read within two ticks, but the leader of {ids:?} has confirmed none in {TICKS_MAX} ticks."
+        );
+    }
+
     /// Waits until all operations have returned.
     #[track_caller]
     pub fn finish(&mut self) {
@@ -403,19 +540,20 @@ impl<'a, N: Node, S: Service> Cluster<'a, N, S> {
         self.record_fault(|| "all faults end".to_owned());
         self.repair();
         let ids = self.ids();
-        match self.group.setup.stage {
-            Stage::Elections => _ = self.leader_of(&ids),
-            Stage::Replication | Stage::Persistence | Stage::Snapshots => _ = self.commit_on(&ids),
-            Stage::Service => {
-                self.finish();
-                for (client, key) in self.clients().into_iter().zip(0..KEYS) {
-                    self.begin(
-                        client,
-                        Operation::Get(Key::try_from(key).expect("there are few keys")),
-                    );
-                }
-                self.finish();
+        let Setup { stage, clients, .. } = self.group.setup;
+        if clients > 0 {
+            self.finish();
+            for (client, key) in self.clients().into_iter().zip(0..KEYS) {
+                self.begin(client, Operation::Get(Key::try_from(key).expect("there are few keys")));
             }
+            self.finish();
+        } else if stage == Stage::Elections {
+            self.leader_of(&ids);
+        } else {
+            if stage >= Stage::Reads {
+                self.read_on(&ids);
+            }
+            self.commit_on(&ids);
         }
     }
 }

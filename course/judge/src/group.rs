@@ -1,15 +1,19 @@
 //! The nodes and the clients of a run. A group plays one event after the other, and checks the rules after each.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 use test_support::property::enforce;
 use test_support::trace::mix;
 
+use crate::clock::RATES;
 use crate::history::{Event, Setup, Stage};
 use crate::linearizable::Linearizable;
 use crate::network::{Address, Network};
-use crate::node::{Apply, Command, Config, ELECTION_TICKS, Node, NodeId, Status};
+use crate::node::{Apply, Command, Config, ELECTION_TICKS, Node, NodeId, Read, ReadId, Status};
+use crate::reads::Reads;
 use crate::served::Served;
+use crate::server::Server;
 use crate::service::{Action, Client, ClientId, LocalNode, Service};
 use crate::trace::Trace;
 use crate::verdict::{Machine, Rules};
@@ -37,63 +41,29 @@ impl<N: Node, S: Service> Content<N, S> {
     }
 }
 
-/// A machine, whether its node runs or not.
-pub(crate) struct Server<N: Node, S> {
-    node: Option<N>,
-    starts: u64,
-    pub(crate) service: S,
-    pub(crate) machine: Machine,
-    /// The number of commands in the last snapshot that this machine has made or installed.
-    compacted: usize,
-    pub(crate) disk: N::Disk,
-    /// The node after its last event. While it is down, this is its disk.
-    pub(crate) memory: View,
-    saved: View,
+/// A node, with the checks that must learn of its proposals and its reads.
+struct Local<'a, N> {
+    id: NodeId,
+    node: &'a mut N,
+    rules: &'a mut Rules,
+    reads: &'a mut Reads,
 }
 
-impl<N: Node, S: Service> Server<N, S> {
-    fn new() -> Self {
-        Server {
-            node: None,
-            starts: 0,
-            service: S::default(),
-            machine: Machine::default(),
-            compacted: 0,
-            disk: N::Disk::default(),
-            memory: View::default(),
-            saved: View::default(),
-        }
-    }
-
-    /// Returns the status of the node, unless it is down.
-    pub(crate) fn status(&self) -> Option<Status> {
-        self.node.is_some().then_some(self.memory.status)
-    }
-
-    /// Returns the number of commands that are applied, and in no snapshot.
-    pub(crate) fn uncompacted(&self) -> usize {
-        self.machine.count - self.compacted
-    }
-
-    fn node(&mut self) -> &mut N {
-        self.node.as_mut().expect("the node runs")
-    }
-}
-
-/// A node, with the rules that must learn of its proposals.
-struct Proposer<'a, N>(&'a mut N, &'a mut Rules);
-
-impl<N: Node> LocalNode for Proposer<'_, N> {
+impl<N: Node> LocalNode for Local<'_, N> {
     fn propose(&mut self, command: Command) -> bool {
-        let is_accepted = self.0.propose(command);
+        let is_accepted = self.node.propose(command);
         if is_accepted {
-            self.1.accepted(command);
+            self.rules.accepted(command);
         }
         is_accepted
     }
 
     fn status(&self) -> Status {
-        self.0.status()
+        self.node.status()
+    }
+
+    fn read(&mut self) -> Option<ReadId> {
+        self.reads.begin(self.id, self.rules.newest(), |read| self.node.read(read))
     }
 }
 
@@ -103,15 +73,18 @@ pub(crate) struct Group<N: Node, S: Service> {
     pub(crate) events: Vec<Event>,
     /// The positions of those that have changed the status or the log of a node, or at which a client has acted.
     pub(crate) changes: Vec<usize>,
+    /// The true time in milliseconds, if the nodes have clocks.
+    pub(crate) now: u64,
     pub(crate) servers: BTreeMap<NodeId, Server<N, S>>,
     clients: BTreeMap<ClientId, S::Client>,
     pub(crate) network: Network<Content<N, S>>,
     pub(crate) rules: Rules,
+    pub(crate) reads: Reads,
     pub(crate) operations: Linearizable,
     served: Served,
     next_command: Command,
-    /// The command of the last proposal, if the node has accepted it.
-    pub(crate) accepted: Option<Command>,
+    /// The command of the last proposal or the id of the last read, if the node has accepted it.
+    pub(crate) accepted: Option<u64>,
     /// Recording is slow, so only a run that is shown has a trace.
     pub(crate) trace: Option<Trace>,
 }
@@ -123,11 +96,13 @@ impl<N: Node, S: Service> Group<N, S> {
             setup,
             events: Vec::new(),
             changes: Vec::new(),
+            now: 0,
             servers: setup.nodes().map(|id| (id, Server::new())).collect(),
             clients: BTreeMap::new(),
             network: Network::new(),
             rules: Rules::default(),
-            operations: Linearizable::new(),
+            reads: Reads::default(),
+            operations: Linearizable::default(),
             served: Served::default(),
             next_command: FIRST_COMMAND,
             accepted: None,
@@ -140,12 +115,16 @@ impl<N: Node, S: Service> Group<N, S> {
         if !self.is_possible(event) {
             return false;
         }
+        if let Event::Time(_) = event {
+            // Of two steps in time, the second does the work of both.
+            self.events.pop_if(|last| matches!(last, Event::Time(_)));
+        }
         self.events.push(event);
         self.record_event(event);
         match event {
             Event::Begin => self.begin(),
             Event::Tick(id) => self.tick_once(id),
-            Event::Timeout(id) => _ = (0..TIMEOUT_TICKS_MAX).any(|_| self.tick(id)),
+            Event::Timeout(id) => self.time_out(id),
             Event::Deliver(address) => self.deliver(address),
             Event::Propose(id) => self.propose(id),
             Event::Crash(id) => self.crash(id),
@@ -157,6 +136,19 @@ impl<N: Node, S: Service> Group<N, S> {
                 let action = self.client(id).begin(operation);
                 self.act(id, action);
             }
+            Event::Read(id) => {
+                self.accepted = self.call(id).0.read();
+                self.handle_ready(id);
+            }
+            Event::Time(millis) => self.advance(millis - self.now),
+            Event::Drift(id, rate) => self.server(id).timer.rate = rate,
+            Event::Busy(id) => self.server(id).is_busy = true,
+            Event::Ready(id) => {
+                self.server(id).is_busy = false;
+                self.handle_ready(id);
+            }
+            Event::Lag(id) => self.server(id).backlog = Some(VecDeque::new()),
+            Event::Apply(id) => self.catch_up(id),
         }
         true
     }
@@ -165,18 +157,38 @@ impl<N: Node, S: Service> Group<N, S> {
         let runs = |id| self.servers.get(&id).is_none_or(|server| server.node.is_some());
         match event {
             Event::Begin => self.events.is_empty(),
-            Event::Tick(id) | Event::Timeout(id) | Event::Propose(id) | Event::Crash(id) => {
-                runs(id)
-            }
+            Event::Tick(id)
+            | Event::Timeout(id)
+            | Event::Propose(id)
+            | Event::Read(id)
+            | Event::Crash(id) => runs(id),
             Event::Deliver(address) => runs(address.to) && self.network.get(address).is_some(),
             Event::Start(id) => !runs(id),
-            Event::Compact(id) => self.servers[&id].uncompacted() > 0,
+            Event::Compact(id) => {
+                let server = &self.servers[&id];
+                server.uncompacted() > 0 && server.is_settled()
+            }
             Event::Invoke(id, _) => self.operations.pending(id).is_none(),
+            Event::Time(millis) => self.setup.has_clocks() && millis > self.now,
+            Event::Drift(id, rate) => RATES.contains(&rate) && rate != self.servers[&id].timer.rate,
+            Event::Busy(id) => runs(id) && !self.servers[&id].is_busy,
+            Event::Ready(id) => self.servers[&id].is_busy,
+            Event::Lag(id) => runs(id) && self.servers[&id].backlog.is_none(),
+            Event::Apply(id) => self.servers[&id].backlog.is_some(),
         }
     }
 
     fn server(&mut self, id: NodeId) -> &mut Server<N, S> {
         self.servers.get_mut(&id).expect("it is a member")
+    }
+
+    /// Returns a node and its service, for a call other than a tick.
+    fn call(&mut self, id: NodeId) -> (Local<'_, N>, &mut S) {
+        let Server { node, service, timer, .. } =
+            self.servers.get_mut(&id).expect("it is a member");
+        timer.drop_missed_ticks();
+        let node = node.as_mut().expect("the node runs");
+        (Local { id, node, rules: &mut self.rules, reads: &mut self.reads }, service)
     }
 
     fn client(&mut self, id: ClientId) -> &mut S::Client {
@@ -195,6 +207,23 @@ impl<N: Node, S: Service> Group<N, S> {
         self.setup.nodes().for_each(|id| self.start(id));
     }
 
+    /// Lets the true time pass, if the nodes have clocks.
+    fn advance(&mut self, millis: u64) {
+        if self.setup.has_clocks() {
+            self.now += millis;
+            self.servers.values_mut().for_each(|server| server.timer.advance(millis));
+            self.record_time();
+        }
+    }
+
+    fn time_out(&mut self, id: u64) {
+        // The effect of a tick shows only in a `Ready`.
+        if let Some(server) = self.servers.get_mut(&id) {
+            server.is_busy = false;
+        }
+        _ = (0..TIMEOUT_TICKS_MAX).any(|_| self.tick(id));
+    }
+
     /// A tick with an effect becomes a timeout, which has the same effect after the ticks before it have been removed.
     fn tick_once(&mut self, id: u64) {
         let position = self.events.len() - 1;
@@ -211,7 +240,11 @@ impl<N: Node, S: Service> Group<N, S> {
             let action = client.tick();
             return self.act(id, action);
         }
-        self.server(id).node().tick();
+        // The tick waits until it is due, so no list of events can make it early.
+        self.advance(self.servers[&id].timer.millis_until_tick());
+        let server = self.server(id);
+        server.timer.count_tick();
+        server.node().tick();
         self.handle_ready(id)
     }
 
@@ -223,14 +256,12 @@ impl<N: Node, S: Service> Group<N, S> {
             Content::Raft(message) => {
                 let message = message.clone();
                 self.rules.delivered(from, to, envelope.term);
-                self.server(to).node().step(from, message);
+                self.call(to).0.node.step(from, message);
                 self.handle_ready(to);
             }
             Content::Request(request) => {
                 let request = request.clone();
-                let Server { node, service, .. } =
-                    self.servers.get_mut(&to).expect("it is a member");
-                let mut node = Proposer(node.as_mut().expect("the node runs"), &mut self.rules);
+                let (mut node, service) = self.call(to);
                 if let Some(response) = service.request(&mut node, from, request) {
                     self.respond(to, from, response);
                 }
@@ -248,27 +279,29 @@ impl<N: Node, S: Service> Group<N, S> {
     fn propose(&mut self, id: NodeId) {
         let command = self.next_command;
         self.next_command += 1;
-        let node = self.servers.get_mut(&id).expect("it is a member").node();
-        self.accepted = Proposer(node, &mut self.rules).propose(command).then_some(command);
+        self.accepted = self.call(id).0.propose(command).then_some(command);
         self.handle_ready(id);
     }
 
     fn crash(&mut self, id: NodeId) {
-        let server = self.server(id);
-        server.node = None;
-        server.service = S::default();
-        server.machine = Machine::default();
-        server.compacted = 0;
-        server.memory = server.saved.clone();
+        self.server(id).crash();
         self.record(|trace| trace.stop(id));
     }
 
     fn start(&mut self, id: NodeId) {
         let config = self.config(id);
+        let has_clocks = self.setup.has_clocks();
         let server = self.server(id);
         server.starts += 1;
         server.memory = View::default();
-        server.node = Some(N::start(config, server.disk.clone()));
+        let disk = server.disk.clone();
+        server.node = Some(if has_clocks {
+            // A node can learn nothing from the origin, not even that it has just started.
+            let origin = Duration::from_secs(1 + config.seed % 99);
+            N::start_with_clock(config, disk, server.timer.restart(origin))
+        } else {
+            N::start(config, disk)
+        });
         self.handle_ready(id);
         self.observe(id);
     }
@@ -319,10 +352,15 @@ impl<N: Node, S: Service> Group<N, S> {
     /// Carries out the `Ready` of a node, and returns whether the last call has had a visible effect.
     fn handle_ready(&mut self, id: NodeId) -> bool {
         let server = self.server(id);
+        if server.is_busy {
+            return false;
+        }
         let ready = server.node().ready();
+        let confirmed = server.node().confirmed_reads();
         let status = server.node().status();
         let sends = !ready.messages.is_empty();
-        let has_effect = sends || !ready.apply.is_empty() || status != server.memory.status;
+        let hands_out = !ready.apply.is_empty() || !confirmed.is_empty();
+        let has_effect = sends || hands_out || status != server.memory.status;
         let is_saved = ready.save.is_some();
         if let Some(disk) = ready.save {
             self.save(id, disk);
@@ -346,6 +384,10 @@ impl<N: Node, S: Service> Group<N, S> {
         if has_effect || is_saved {
             self.observe(id);
         }
+        for read in &confirmed {
+            self.confirm(id, *read);
+        }
+        self.serve_reads(id, confirmed);
         has_effect
     }
 
@@ -361,7 +403,9 @@ impl<N: Node, S: Service> Group<N, S> {
             self.record(|trace| trace.save(id, &saved, format!("{disk:?}")));
             self.server(id).saved = saved;
         }
-        self.server(id).disk = disk;
+        let server = self.server(id);
+        server.disk = disk;
+        server.saves += 1;
     }
 
     fn apply(&mut self, id: NodeId, input: &Apply) {
@@ -371,18 +415,57 @@ impl<N: Node, S: Service> Group<N, S> {
         if machine.count > known_commands {
             self.served.applied_new_command();
         }
+        let has_reads = self.setup.stage >= Stage::Reads;
         let server = self.server(id);
         server.machine = machine;
-        match input {
-            Apply::Command { command, .. } => {
-                if let Some((client, response)) = server.service.apply(*command) {
-                    self.respond(id, client, response);
-                }
-            }
-            Apply::Snapshot { state, .. } => {
-                server.compacted = machine.count;
-                server.service.restore(&state[machine.header().len()..]);
-            }
+        match *input {
+            Apply::Command { index, .. } => assert!(
+                !has_reads || index > server.applied,
+                "A Ready has all commands up to the commit index, but node {id} hands out entry {index} after it has reported {}.",
+                server.applied
+            ),
+            Apply::Snapshot { .. } => server.compacted = machine.count,
+        }
+        match &mut server.backlog {
+            Some(backlog) => backlog.push_back(input.clone()),
+            None => self.execute(id, input.clone()),
+        }
+    }
+
+    fn execute(&mut self, id: NodeId, input: Apply) {
+        if let Some((client, response)) = self.server(id).execute(input) {
+            self.respond(id, client, response);
+        }
+    }
+
+    /// Gives the next input to a service that lags.
+    fn catch_up(&mut self, id: NodeId) {
+        let server = self.server(id);
+        let next = server.backlog.as_mut().and_then(VecDeque::pop_front);
+        server.backlog.take_if(|backlog| backlog.is_empty());
+        if let Some(input) = next {
+            self.record(|trace| trace.effect(id, format!("reaches index {}", input.index())));
+            self.execute(id, input);
+            self.serve_reads(id, Vec::new());
+        }
+    }
+
+    fn confirm(&mut self, id: NodeId, read: Read) {
+        let Read { id: number, index } = read;
+        self.record(|trace| trace.effect(id, format!("confirms read {number} with index {index}")));
+        enforce(self.reads.confirm(id, read));
+        self.changes.push(self.events.len() - 1);
+    }
+
+    fn serve_reads(&mut self, id: NodeId, confirmed: Vec<Read>) {
+        let server = self.server(id);
+        server.skip_empty_entries(server.memory.status.commit);
+        let applied = server.applied;
+        if confirmed.iter().any(|read| read.index > applied) {
+            self.record(|trace| trace.effect(id, format!("has a service at index {applied}")));
+        }
+        for (client, response) in self.server(id).service.serve_reads(confirmed, applied) {
+            self.respond(id, client, response);
         }
     }
 
@@ -415,9 +498,18 @@ impl<N: Node, S: Service> Group<N, S> {
         let Some(trace) = &mut self.trace else { return };
         let envelope =
             if let Event::Deliver(address) = event { self.network.get(address) } else { None };
-        let detail = envelope.map_or_else(|| self.next_command.to_string(), |it| it.content.text());
+        let number =
+            if let Event::Read(_) = event { self.reads.next_id() } else { self.next_command };
+        let detail = envelope.map_or_else(|| number.to_string(), |it| it.content.text());
         let is_duplicate = envelope.is_some_and(|it| it.is_delivered);
         trace.begin(self.events.len() - 1, event, &detail, is_duplicate);
+        self.record_time();
+    }
+
+    fn record_time(&mut self) {
+        if let Some(trace) = self.trace.as_mut().filter(|_| self.setup.has_clocks()) {
+            trace.set_time(self.events.len() - 1, self.now);
+        }
     }
 
     fn draw(&mut self, id: NodeId) {

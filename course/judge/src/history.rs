@@ -3,12 +3,17 @@
 use std::fmt;
 use std::ops::Range;
 
+use crate::clock::RATES;
 use crate::network::Address;
 use crate::node::NodeId;
 use crate::service::{ClientId, Operation};
 
-/// The clients of a service. A group has at most nine nodes.
-pub(crate) const CLIENTS: Range<ClientId> = 11..14;
+/// A group has at most nine nodes, so the ids from here on are free for clients.
+const FIRST_CLIENT: ClientId = 11;
+
+pub(crate) fn is_client(id: u64) -> bool {
+    id >= FIRST_CLIENT
+}
 
 /// What a node must be able to do. Each stage includes the earlier ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -23,10 +28,21 @@ pub enum Stage {
     Snapshots,
     /// The commands come from a service, which has clients.
     Service,
+    /// It confirms reads without a log entry. It may get several calls before a `Ready`, and its service may lag.
+    Reads,
+    /// It has a clock, and confirms most reads without a message.
+    Leases,
 }
 
-const STAGES: [Stage; 5] =
-    [Stage::Elections, Stage::Replication, Stage::Persistence, Stage::Snapshots, Stage::Service];
+const STAGES: [Stage; 7] = [
+    Stage::Elections,
+    Stage::Replication,
+    Stage::Persistence,
+    Stage::Snapshots,
+    Stage::Service,
+    Stage::Reads,
+    Stage::Leases,
+];
 
 /// What a run begins with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,6 +50,8 @@ pub(crate) struct Setup {
     pub(crate) stage: Stage,
     /// The number of nodes.
     pub(crate) size: u64,
+    /// The number of clients. Without any, the judge itself proposes and reads.
+    pub(crate) clients: u64,
     pub(crate) seed: u64,
 }
 
@@ -43,7 +61,11 @@ impl Setup {
     }
 
     pub(crate) fn clients(self) -> Range<ClientId> {
-        if self.stage == Stage::Service { CLIENTS } else { 0..0 }
+        FIRST_CLIENT..FIRST_CLIENT + self.clients
+    }
+
+    pub(crate) fn has_clocks(self) -> bool {
+        self.stage >= Stage::Leases
     }
 }
 
@@ -63,13 +85,25 @@ pub(crate) enum Event {
     Compact(NodeId),
     /// A client begins an operation.
     Invoke(ClientId, Operation),
+    Read(NodeId),
+    /// The true time advances to this millisecond. It is absolute, so that the removal of an event moves no other one.
+    Time(u64),
+    /// The clock of a node changes its rate, which is in percent of the true time.
+    Drift(NodeId, u32),
+    /// The judge takes no `Ready` of a node until [`Event::Ready`].
+    Busy(NodeId),
+    Ready(NodeId),
+    /// The inputs of a service begin to queue up.
+    Lag(NodeId),
+    /// A service that lags gets its next input. The lag ends when there is no further one.
+    Apply(NodeId),
 }
 
 impl Event {
     /// Replaces the ids of nodes and clients. Returns `None` if `rename` does so for one of them.
     pub(crate) fn renamed(self, rename: impl Fn(u64) -> Option<u64>) -> Option<Event> {
         Some(match self {
-            Event::Begin | Event::Invoke(..) => self,
+            Event::Begin | Event::Invoke(..) | Event::Time(_) => self,
             Event::Tick(id) => Event::Tick(rename(id)?),
             Event::Timeout(id) => Event::Timeout(rename(id)?),
             Event::Deliver(address) => {
@@ -81,6 +115,12 @@ impl Event {
             Event::Crash(id) => Event::Crash(rename(id)?),
             Event::Start(id) => Event::Start(rename(id)?),
             Event::Compact(id) => Event::Compact(rename(id)?),
+            Event::Drift(id, rate) => Event::Drift(rename(id)?, rate),
+            Event::Read(id) => Event::Read(rename(id)?),
+            Event::Busy(id) => Event::Busy(rename(id)?),
+            Event::Ready(id) => Event::Ready(rename(id)?),
+            Event::Lag(id) => Event::Lag(rename(id)?),
+            Event::Apply(id) => Event::Apply(rename(id)?),
         })
     }
 
@@ -100,6 +140,15 @@ impl Event {
             ("start", &[id]) => Event::Start(id),
             ("compact", &[id]) => Event::Compact(id),
             ("invoke", &[id, bits]) => Event::Invoke(id, Operation::decode(bits.try_into().ok()?)),
+            ("time", &[millis]) => Event::Time(millis),
+            ("drift", &[id, rate]) => {
+                Event::Drift(id, rate.try_into().ok().filter(|rate| RATES.contains(rate))?)
+            }
+            ("read", &[id]) => Event::Read(id),
+            ("busy", &[id]) => Event::Busy(id),
+            ("ready", &[id]) => Event::Ready(id),
+            ("lag", &[id]) => Event::Lag(id),
+            ("apply", &[id]) => Event::Apply(id),
             _ => return None,
         })
     }
@@ -119,6 +168,13 @@ impl fmt::Display for Event {
             Event::Start(id) => write!(f, "start {id}"),
             Event::Compact(id) => write!(f, "compact {id}"),
             Event::Invoke(id, operation) => write!(f, "invoke {id} {}", operation.encode()),
+            Event::Time(millis) => write!(f, "time {millis}"),
+            Event::Drift(id, rate) => write!(f, "drift {id} {rate}"),
+            Event::Read(id) => write!(f, "read {id}"),
+            Event::Busy(id) => write!(f, "busy {id}"),
+            Event::Ready(id) => write!(f, "ready {id}"),
+            Event::Lag(id) => write!(f, "lag {id}"),
+            Event::Apply(id) => write!(f, "apply {id}"),
         }
     }
 }
@@ -137,9 +193,10 @@ impl History {
     pub(crate) fn parse(text: &str) -> Option<History> {
         let mut lines = text.lines();
         let (_, numbers) = split(lines.next()?)?;
-        let [stage, size, seed, has_recovery] = numbers[..] else { return None };
+        let [stage, size, clients, seed, has_recovery] = numbers[..] else { return None };
+        let stage = *STAGES.get(usize::try_from(stage).ok()?)?;
         Some(History {
-            setup: Setup { stage: *STAGES.get(usize::try_from(stage).ok()?)?, size, seed },
+            setup: Setup { stage, size, clients, seed },
             events: lines.map(Event::parse).collect::<Option<_>>()?,
             has_recovery: has_recovery == 1,
         })
@@ -148,8 +205,13 @@ impl History {
 
 impl fmt::Display for History {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Setup { stage, size, seed } = self.setup;
-        writeln!(f, "setup {} {size} {seed} {}", stage as u8, u8::from(self.has_recovery))?;
+        let Setup { stage, size, clients, seed } = self.setup;
+        writeln!(
+            f,
+            "setup {} {size} {clients} {seed} {}",
+            stage as u8,
+            u8::from(self.has_recovery)
+        )?;
         self.events.iter().try_for_each(|event| writeln!(f, "{event}"))
     }
 }
@@ -178,12 +240,28 @@ mod tests {
             Event::Start(5),
             Event::Compact(1),
             Event::Invoke(11, Operation::Add(1, 300)),
+            Event::Time(250),
+            Event::Drift(2, 90),
+            Event::Read(3),
+            Event::Busy(3),
+            Event::Ready(3),
+            Event::Lag(3),
+            Event::Apply(3),
         ];
         for stage in STAGES {
-            let setup = Setup { stage, size: 5, seed: u64::MAX };
+            let setup = Setup { stage, size: 5, clients: 3, seed: u64::MAX };
             let history = History { setup, events: events.clone(), has_recovery: true };
             assert_eq!(History::parse(&history.to_string()), Some(history));
         }
-        assert_eq!(History::parse("setup 0 3 1 0\nfly 1\n"), None);
+        assert_eq!(History::parse("setup 0 3 0 1 0\nfly 1\n"), None);
+    }
+
+    #[test]
+    fn a_history_keeps_to_the_bound_of_the_clocks() {
+        let with_rate = |rate| History::parse(&format!("setup 6 3 0 1 0\ndrift 1 {rate}\n"));
+        assert_eq!(
+            [89, 90, 110, 111].map(|it| with_rate(it).is_some()),
+            [false, true, true, false]
+        );
     }
 }

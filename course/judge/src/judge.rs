@@ -2,6 +2,7 @@
 
 #![expect(clippy::print_stderr, reason = "a failure tells its history")]
 
+use std::cell::Cell;
 use std::fs;
 use std::marker::PhantomData;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -13,6 +14,7 @@ use crate::cluster::Cluster;
 use crate::group::Group;
 use crate::history::{Event, History, Setup, Stage};
 use crate::node::Node;
+use crate::score::{self, Cost, LOADS, Score};
 use crate::service::{NoService, Service};
 use crate::shrink::{Orphans, replay, shrink};
 use crate::trace::Trace;
@@ -20,9 +22,13 @@ use crate::trace::Trace;
 /// A recovery takes longer than the schedule before it, so only one schedule in this many has one.
 const SCHEDULES_PER_RECOVERY: u64 = 3;
 
+/// The number of clients of a service, except in a scored run.
+const CLIENTS: u64 = 3;
+
 /// Judges the node `N`, and the service `S` on top of it.
 pub struct Judge<N, S = NoService> {
     stage: Stage,
+    clients: u64,
     /// The only seed that runs, instead of those that `SEED` and `SEEDS` choose.
     seed: Option<u64>,
     types: PhantomData<(N, S)>,
@@ -31,7 +37,13 @@ pub struct Judge<N, S = NoService> {
 impl<N: Node, S: Service> Judge<N, S> {
     /// Creates a judge that uses and checks what this stage has.
     pub const fn new(stage: Stage) -> Self {
-        Judge { stage, seed: None, types: PhantomData }
+        Judge { stage, clients: 0, seed: None, types: PhantomData }
+    }
+
+    /// Returns a judge whose commands and reads come from the clients of the service.
+    #[must_use]
+    pub const fn with_clients(self) -> Self {
+        Judge { clients: CLIENTS, ..self }
     }
 
     /// Returns a judge that always uses this seed, for a test that keeps a seed which once failed.
@@ -60,6 +72,16 @@ impl<N: Node, S: Service> Judge<N, S> {
         });
     }
 
+    /// Measures what an operation costs. The rules are checked as in any other run.
+    pub fn score(self) -> Score {
+        let judge = Judge { clients: score::CLIENTS, ..self.with_seed(1) };
+        Score(LOADS.map(|load| {
+            let cost = Cell::new(Cost::default());
+            judge.run(load.size, |cluster| cost.set(load.measure(cluster)));
+            cost.get()
+        }))
+    }
+
     fn examine(&self, size: u64, runs: u64, drive: impl Fn(&mut Group<N, S>)) {
         let drive = |group: &mut Group<N, S>| {
             test_support::watchdog::feed();
@@ -76,7 +98,8 @@ impl<N: Node, S: Service> Judge<N, S> {
                 return Self::show(test.clone(), &load(&test));
             }
             for run in 1..=runs {
-                let setup = Setup { stage: self.stage, size, seed: mix(mix(seed, size), run) };
+                let seed = mix(mix(seed, size), run);
+                let setup = Setup { stage: self.stage, size, clients: self.clients, seed };
                 let mut group = Group::new(setup, is_traced().then(|| trace_of(test.clone())));
                 let outcome = catch_silently(|| drive(&mut group));
                 if outcome.is_err() || run < runs {

@@ -3,8 +3,10 @@
 //!
 //! A run is a list of events, which a `Group` plays and checks one by one. Either a [`Cluster`] chooses them in simulated
 //! time, or an `Adversary` in any order. The [`Judge`] removes events from a run that has failed, and shows what remains.
+//! The time of stage 6F is made of events too, so every shorter list still keeps to the bound of the clocks.
 
 mod adversary;
+mod clock;
 mod cluster;
 mod group;
 mod history;
@@ -12,7 +14,10 @@ mod judge;
 mod linearizable;
 mod network;
 mod node;
+mod reads;
+mod score;
 mod served;
+mod server;
 mod service;
 mod shrink;
 mod trace;
@@ -21,10 +26,14 @@ mod view;
 
 pub use util_core::Rng;
 
+pub use crate::clock::{Clock, DRIFT_PERCENT, TICK};
 pub use crate::cluster::Cluster;
 pub use crate::history::Stage;
 pub use crate::judge::Judge;
-pub use crate::node::{Apply, Command, Config, ELECTION_TICKS, Node, NodeId, Ready, Role, Status};
+pub use crate::node::{
+    Apply, Command, Config, ELECTION_TICKS, Node, NodeId, Read, ReadId, Ready, Role, Status,
+};
+pub use crate::score::{Cost, Score};
 pub use crate::service::{
     Action, Client, ClientId, Key, LocalNode, NoService, Operation, Service, Value,
 };

@@ -1,7 +1,8 @@
 //! Checks each result of a key-value service when it returns.
 //!
 //! The check keeps every state in which a single store could be after the operations so far. An operation takes effect
-//! between its beginning and its return, so the states are extended only when one returns.
+//! between its beginning and its return, so the states are extended only when one returns. Their number grows
+//! exponentially with the operations in progress, so each key is checked alone, which linearizability allows.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,39 +15,40 @@ static LINEARIZABLE: Property = Property {
     source: "Herlihy and Wing, Linearizability, 1990",
 };
 
+/// A state of one key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct State {
-    values: BTreeMap<Key, Value>,
+    value: Value,
     /// The results of the operations that have taken effect, and have not returned.
     results: BTreeMap<ClientId, Value>,
 }
 
 impl State {
     fn after(&self, client: ClientId, operation: Operation) -> State {
-        let (Operation::Get(key) | Operation::Put(key, _) | Operation::Add(key, _)) = operation;
         let mut next = self.clone();
-        let value = next.values.entry(key).or_default();
         match operation {
             Operation::Get(_) => {}
-            Operation::Put(_, new) => *value = new.into(),
-            Operation::Add(_, amount) => *value += Value::from(amount),
+            Operation::Put(_, new) => next.value = new.into(),
+            Operation::Add(_, amount) => next.value += Value::from(amount),
         }
-        next.results.insert(client, *value);
+        next.results.insert(client, next.value);
         next
     }
 }
 
-#[derive(Debug)]
+fn key_of(operation: Operation) -> Key {
+    let (Operation::Get(key) | Operation::Put(key, _) | Operation::Add(key, _)) = operation;
+    key
+}
+
+#[derive(Debug, Default)]
 pub(crate) struct Linearizable {
     pending: BTreeMap<ClientId, Operation>,
-    states: BTreeSet<State>,
+    /// The possible states of each key on which an operation has returned.
+    states: BTreeMap<Key, BTreeSet<State>>,
 }
 
 impl Linearizable {
-    pub(crate) fn new() -> Self {
-        Linearizable { pending: BTreeMap::new(), states: BTreeSet::from([State::default()]) }
-    }
-
     /// Returns the operation that a client has begun, unless it has returned.
     pub(crate) fn pending(&self, client: ClientId) -> Option<Operation> {
         self.pending.get(&client).copied()
@@ -62,35 +64,39 @@ impl Linearizable {
                 format!("Client {client} returns {result}, but has no operation in progress.");
             return Err(LINEARIZABLE.violated(detail));
         };
-        self.extend();
+        let key = key_of(operation);
+        let states = self.take_extended(key);
         self.pending.remove(&client);
         let mut possible = BTreeSet::new();
-        for mut state in std::mem::take(&mut self.states) {
+        for mut state in states {
             let Some(value) = state.results.remove(&client) else { continue };
             possible.insert(value);
             if value == result {
-                self.states.insert(state);
+                self.states.entry(key).or_default().insert(state);
             }
         }
-        LINEARIZABLE.require(!self.states.is_empty(), || {
+        LINEARIZABLE.require(possible.contains(&result), || {
             format!(
                 "{operation:?} of client {client} returns {result}, but a single store could return only {possible:?}."
             )
         })
     }
 
-    /// Adds the states in which further pending operations have taken effect, in any order.
-    fn extend(&mut self) {
-        let mut unvisited: Vec<State> = self.states.iter().cloned().collect();
+    /// Removes the states of a key. Returns them with those in which further pending operations have taken effect, in any order.
+    fn take_extended(&mut self, key: Key) -> BTreeSet<State> {
+        let mut states = self.states.remove(&key).unwrap_or_else(|| [State::default()].into());
+        let mut unvisited: Vec<State> = states.iter().cloned().collect();
         while let Some(state) = unvisited.pop() {
-            let open =
-                self.pending.iter().filter(|(client, _)| !state.results.contains_key(client));
+            let open = self.pending.iter().filter(|(client, operation)| {
+                key_of(**operation) == key && !state.results.contains_key(client)
+            });
             for next in open.map(|(client, operation)| state.after(*client, *operation)) {
-                if self.states.insert(next.clone()) {
+                if states.insert(next.clone()) {
                     unvisited.push(next);
                 }
             }
         }
+        states
     }
 }
 
@@ -100,7 +106,7 @@ mod tests {
 
     /// Returns whether two reads, one after the other, may return these values while an addition of 5 is in progress.
     fn may_read(first: Value, second: Value) -> bool {
-        let mut check = Linearizable::new();
+        let mut check = Linearizable::default();
         check.begin(11, Operation::Add(0, 5));
         [first, second].into_iter().all(|value| {
             check.begin(12, Operation::Get(0));
@@ -116,7 +122,7 @@ mod tests {
 
     #[test]
     fn an_operation_that_has_returned_is_visible_and_returns_only_once() {
-        let mut check = Linearizable::new();
+        let mut check = Linearizable::default();
         check.begin(11, Operation::Put(0, 7));
         assert!(check.end(11, 7).is_ok());
         assert!(check.end(11, 7).is_err());

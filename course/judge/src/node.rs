@@ -2,11 +2,16 @@
 
 use std::fmt::Debug;
 
+use crate::clock::Clock;
+
 /// The id of a node, from 1 on.
 pub type NodeId = u64;
 
 /// A command for the state machine. The judge never proposes the same one twice, but a service may.
 pub type Command = u64;
+
+/// The id of a read. The judge never uses the same one twice.
+pub type ReadId = u64;
 
 /// The shortest election timeout that the judge expects. A message usually takes less than a third of a tick.
 pub const ELECTION_TICKS: u32 = 10;
@@ -22,7 +27,7 @@ pub struct Config {
     pub seed: u64,
 }
 
-/// One node of a group. It has no clock, thread, socket or file: the judge calls it, and then takes its [`Ready`].
+/// One node of a group. It has no thread, socket or file, and before stage 6F no clock: the judge calls it, and then takes its [`Ready`].
 pub trait Node: Sized {
     /// What the nodes send to each other. The network may lose, duplicate, delay and reorder messages.
     type Message: Clone + Debug;
@@ -57,6 +62,31 @@ pub trait Node: Sized {
     fn term_at(&self, _index: u64) -> Option<u64> {
         None
     }
+
+    /// Like [`Node::start`], for a node that gets a clock. In a run of stage 6F, either all starts have one, or none.
+    fn start_with_clock(config: Config, disk: Self::Disk, _clock: Clock) -> Self {
+        Self::start(config, disk)
+    }
+
+    /// Begins a read without a log entry, and returns whether this node has accepted it. Stage 6F requires it.
+    fn read(&mut self, _id: ReadId) -> bool {
+        false
+    }
+
+    /// Returns the reads that were confirmed since the last call, each once. The judge calls this after each [`Node::ready`].
+    /// A node that stops leading may drop the reads that it has not confirmed.
+    fn confirmed_reads(&mut self) -> Vec<Read> {
+        Vec::new()
+    }
+}
+
+/// A confirmed read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Read {
+    /// The argument of [`Node::read`].
+    pub id: ReadId,
+    /// A state machine that has applied this index has all that was committed when the read began.
+    pub index: u64,
 }
 
 /// What the judge does for a node, in this order.
@@ -94,6 +124,13 @@ pub enum Apply {
     },
 }
 
+impl Apply {
+    pub(crate) fn index(&self) -> u64 {
+        let (Apply::Command { index, .. } | Apply::Snapshot { index, .. }) = self;
+        *index
+    }
+}
+
 /// The role of a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Role {
@@ -117,6 +154,7 @@ pub struct Status {
     pub first_index: u64,
     /// The index of the last one, or of the snapshot if no entry follows it.
     pub last_index: u64,
-    /// Its commit index. Only the page of a failure uses it.
+    /// Its commit index. Before stage 6F, only the page of a failure uses it. From there on, a `Ready` must leave no
+    /// command up to this index for later.
     pub commit: u64,
 }

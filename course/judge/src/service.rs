@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::fmt::Debug;
 
-use crate::node::{Command, NodeId, Status};
+use crate::node::{Command, NodeId, Read, ReadId, Status};
 
 /// The id of a client. No node has the same one, and it is below 256.
 pub type ClientId = u64;
@@ -78,6 +78,17 @@ pub trait Service: Default {
 
     /// Replaces the state by a result of [`Service::snapshot`] on this or another node.
     fn restore(&mut self, state: &[u8]);
+
+    /// Takes the reads that the node has just confirmed, and returns the responses to all reads that can be served now.
+    /// The service has applied the log up to the index `applied`, which may be behind the node. The judge calls this after
+    /// each `Ready`, and whenever the service catches up. Stage 6F requires it.
+    fn serve_reads(
+        &mut self,
+        _confirmed: Vec<Read>,
+        _applied: u64,
+    ) -> Vec<(ClientId, Self::Response)> {
+        Vec::new()
+    }
 }
 
 /// The Raft node on the machine of a service.
@@ -87,6 +98,11 @@ pub trait LocalNode {
 
     /// Calls [`Node::status`](crate::Node::status).
     fn status(&self) -> Status;
+
+    /// Calls [`Node::read`](crate::Node::read) with a new id, and returns the id if the node has accepted the read.
+    fn read(&mut self) -> Option<ReadId> {
+        None
+    }
 }
 
 /// A client of the service `S`. It performs one operation at a time, and never crashes.

@@ -10,7 +10,7 @@ use test_support::trace::catch_silently;
 
 use crate::cluster::Cluster;
 use crate::group::Group;
-use crate::history::{CLIENTS, Event, History, Setup};
+use crate::history::{Event, History, Setup, is_client};
 use crate::network::Address;
 use crate::node::{Node, NodeId};
 use crate::service::Service;
@@ -53,7 +53,11 @@ pub(crate) fn replay<N: Node, S: Service>(
             event = Event::Deliver(address);
         }
         let new_position = group.events.len();
-        group.record(|trace| trace.recording.set_time(Duration::from_millis(new_position as u64)));
+        if !group.setup.has_clocks() {
+            // The run has no time of its own, so the page gets a millisecond for each event.
+            let time = Duration::from_millis(new_position as u64);
+            group.record(|trace| trace.recording.set_time(time));
+        }
         if group.play(event) {
             new_positions.insert(position, new_position);
         }
@@ -196,7 +200,7 @@ impl<N: Node, S: Service> Shrinker<N, S> {
                 self.best.setup.nodes().filter(|id| *id != one && *id != other).collect();
             let rename = |id| {
                 let new_id = (1..).zip(&remaining).find(|(_, old)| **old == id).map(|(new, _)| new);
-                if CLIENTS.contains(&id) { Some(id) } else { new_id }
+                if is_client(id) { Some(id) } else { new_id }
             };
             let events = self.best.events.iter().enumerate();
             let kept =

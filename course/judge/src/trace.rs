@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use test_support::trace::{Kind, Recording};
 
-use crate::history::{CLIENTS, Event};
+use crate::history::{Event, is_client};
 use crate::network::Address;
 use crate::node::{Apply, NodeId};
 use crate::view::View;
@@ -24,6 +24,8 @@ const RECOVERY_LINES_MAX: usize = 6;
 struct Line {
     /// The position of the event in the run.
     position: usize,
+    /// Its true time in milliseconds, if the nodes have clocks.
+    time: Option<u64>,
     text: String,
     effects: Vec<String>,
 }
@@ -43,7 +45,7 @@ impl Trace {
         Trace { recording, lines: Vec::new(), views: BTreeMap::new(), progressed: BTreeMap::new() }
     }
 
-    /// Begins the event at `position`. `detail` is the text of its message or its command.
+    /// Begins the event at `position`. `detail` is the text of its message, its command or its read.
     pub(crate) fn begin(
         &mut self,
         position: usize,
@@ -52,10 +54,10 @@ impl Trace {
         is_duplicate: bool,
     ) {
         let (kind, text) = match event {
-            Event::Begin => return,
+            Event::Begin | Event::Time(_) => return,
             Event::Deliver(address) => {
                 let text = self.deliver(address, detail, is_duplicate);
-                return self.lines.push(Line { position, text, effects: Vec::new() });
+                return self.lines.push(Line { position, time: None, text, effects: Vec::new() });
             }
             Event::Tick(id) | Event::Timeout(id) => {
                 (Kind::Note, format!("a timer of {} expires", name(id)))
@@ -69,6 +71,15 @@ impl Trace {
             Event::Invoke(id, operation) => {
                 (Kind::Note, format!("client {id} begins {operation:?}"))
             }
+            Event::Read(id) => (Kind::Note, format!("read {detail} begins at node {id}")),
+            Event::Drift(id, rate) => (
+                Kind::Fault,
+                format!("the clock of node {id} now runs at {rate}% of the true time"),
+            ),
+            Event::Busy(id) => (Kind::Note, format!("the Ready of node {id} is put off")),
+            Event::Ready(id) => (Kind::Note, format!("the Ready of node {id} is taken")),
+            Event::Lag(id) => (Kind::Fault, format!("the service of node {id} begins to lag")),
+            Event::Apply(id) => (Kind::Note, format!("the service of node {id} takes a step")),
         };
         // The page cannot retract a tick that turns out to have no effect.
         if let Event::Tick(id) = event {
@@ -76,7 +87,15 @@ impl Trace {
         } else {
             self.recording.text(kind, text.clone());
         }
-        self.lines.push(Line { position, text, effects: Vec::new() });
+        self.lines.push(Line { position, time: None, text, effects: Vec::new() });
+    }
+
+    /// Notes the true time of the event at `position`.
+    pub(crate) fn set_time(&mut self, position: usize, millis: u64) {
+        self.recording.set_time(Duration::from_millis(millis));
+        if let Some(line) = self.lines.last_mut().filter(|line| line.position == position) {
+            line.time = Some(millis);
+        }
     }
 
     /// Removes the line of a tick, because no timer has expired.
@@ -112,7 +131,7 @@ impl Trace {
         text: String,
         is_lost: bool,
     ) {
-        if CLIENTS.contains(&from) || CLIENTS.contains(&to) {
+        if is_client(from) || is_client(to) {
             let fate = if is_lost { "lost: " } else { "" };
             self.recording.text(Kind::Note, format!("{fate}{} → {} {text}", name(from), name(to)));
         } else {
@@ -202,14 +221,15 @@ impl Trace {
         let omitted =
             (first > range.start).then(|| "      ... (the page has all events)".to_owned());
         let numbered = (first + 1..).zip(&self.lines[first..range.end]);
-        let lines = numbered.map(|(number, Line { text, effects, .. })| {
+        let lines = numbered.map(|(number, Line { time, text, effects, .. })| {
+            let time = time.map_or_default(|millis| format!("{millis:>4} ms: "));
             let arrow = if effects.is_empty() { "" } else { "  => " };
-            format!("{number:>4}. {text}{arrow}{}", effects.join(", "))
+            format!("{number:>4}. {time}{text}{arrow}{}", effects.join(", "))
         });
         omitted.into_iter().chain(lines).collect()
     }
 }
 
 fn name(id: u64) -> String {
-    if CLIENTS.contains(&id) { format!("client {id}") } else { format!("node {id}") }
+    if is_client(id) { format!("client {id}") } else { format!("node {id}") }
 }

@@ -8,6 +8,7 @@ use test_support::property::{Property, Verdict};
 use test_support::rules::{self, Commits, Entries, Entry, Leaders, TERMS};
 
 use crate::node::{Apply, Command, NodeId, Role};
+use crate::reads::Newest;
 use crate::view::View;
 
 static ELECTED: Property = Property {
@@ -48,6 +49,12 @@ impl Machine {
     pub(crate) fn header(self) -> Vec<u8> {
         format!("{};", self.count).into_bytes()
     }
+
+    /// Returns the state of the service in a snapshot.
+    pub(crate) fn without_header(state: &[u8]) -> &[u8] {
+        let end = state.iter().position(|byte| *byte == b';').expect("the header was checked");
+        &state[end + 1..]
+    }
 }
 
 /// What all nodes have done so far.
@@ -81,6 +88,10 @@ impl Rules {
     /// Returns the number of commands that at least one node has applied.
     pub(crate) fn applied_count(&self) -> usize {
         self.applied.len()
+    }
+
+    pub(crate) fn newest(&self) -> Newest {
+        self.applied.last().map_or_default(|&(index, _, node)| Newest { index, node })
     }
 
     pub(crate) fn has_applied(&self, machine: Machine, command: Command) -> bool {

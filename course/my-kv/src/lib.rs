@@ -1,9 +1,10 @@
-//! The reference of stage 6E. It shows that the judge can be satisfied.
+//! The reference of the stages 6E and 6F. It shows that the judge can be satisfied.
 
 use std::collections::BTreeMap;
 
 use judge::{
-    Action, ClientId, Command, ELECTION_TICKS, Key, LocalNode, NodeId, Operation, Service, Value,
+    Action, ClientId, Command, ELECTION_TICKS, Key, LocalNode, NodeId, Operation, Read, ReadId,
+    Service, Value,
 };
 
 /// The number of an operation among those of its client, from 1 on.
@@ -42,6 +43,17 @@ pub struct Store {
     sessions: BTreeMap<ClientId, (Sequence, Value)>,
     /// The last operation of each client that this node has proposed. It is not replicated.
     waiting: BTreeMap<ClientId, Sequence>,
+    /// The reads that the node has accepted. They are not replicated either.
+    reads: BTreeMap<ReadId, PendingRead>,
+}
+
+/// A read that waits for its confirmation, and then for the state machine.
+struct PendingRead {
+    client: ClientId,
+    sequence: Sequence,
+    key: Key,
+    /// The index that must be applied, once the node has confirmed the read.
+    index: Option<u64>,
 }
 
 impl Store {
@@ -68,6 +80,15 @@ impl Service for Store {
         from: ClientId,
         request: Request,
     ) -> Option<Response> {
+        if let Operation::Get(key) = request.operation
+            && let Some(id) = node.read()
+        {
+            let Request { sequence, .. } = request;
+            // A node drops its reads when it stops leading, so those of earlier operations would stay for ever.
+            self.reads.retain(|_, read| read.client != from || read.sequence >= sequence);
+            self.reads.insert(id, PendingRead { client: from, sequence, key, index: None });
+            return None;
+        }
         if !node.propose(encode(from, request)) {
             return Some(Response { sequence: request.sequence, value: None });
         }
@@ -87,6 +108,19 @@ impl Service for Store {
         }
         let is_awaited = self.waiting.get(&client) == Some(&sequence);
         is_awaited.then_some((client, Response { sequence, value: Some(value) }))
+    }
+
+    fn serve_reads(&mut self, confirmed: Vec<Read>, applied: u64) -> Vec<(ClientId, Response)> {
+        for Read { id, index } in confirmed {
+            self.reads.entry(id).and_modify(|read| read.index = Some(index));
+        }
+        let is_due =
+            |_: &ReadId, read: &mut PendingRead| read.index.is_some_and(|it| it <= applied);
+        let respond = |(_, PendingRead { client, sequence, key, .. })| {
+            let value = self.values.get(&key).copied().unwrap_or_default();
+            (client, Response { sequence, value: Some(value) })
+        };
+        self.reads.extract_if(.., is_due).map(respond).collect()
     }
 
     fn snapshot(&self) -> Vec<u8> {

@@ -1,7 +1,7 @@
 //! The lessons, and how the body of a function becomes an exercise.
 
 use std::ops::Range;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 use syn::spanned::Spanned;
@@ -17,6 +17,9 @@ pub struct Lesson {
     pub name: String,
     /// What the lesson is about.
     pub title: String,
+    /// The crates in `components` that the student writes from empty files, and that its tests need.
+    #[serde(default)]
+    pub crates: Vec<String>,
     /// The arguments of `cargo test` for its tests without a cluster.
     pub unit: Option<String>,
     /// The same for its tests of a cluster, which can also run on real disks.
@@ -112,7 +115,13 @@ pub(crate) fn chosen<'a>(lessons: &'a [Lesson], words: &str) -> Result<Vec<&'a L
 impl Lesson {
     /// Returns whether the lesson belongs to the second track, in which the student begins with empty files.
     pub fn is_second_track(&self) -> bool {
-        self.name.starts_with('6')
+        !self.crates.is_empty()
+    }
+
+    /// Returns the files and directories in which the student writes the solution.
+    pub fn paths(&self) -> impl Iterator<Item = PathBuf> {
+        let files = self.exercises.iter().filter_map(|it| it.file.as_ref().map(PathBuf::from));
+        files.chain(self.crates.iter().map(|name| Path::new("components").join(name).join("src")))
     }
 
     /// Replaces the solutions in a copy of the sources by the exercises. Returns the number of lines of code removed.

@@ -30,13 +30,12 @@ fn every_exercise_has_its_function_and_is_in_the_handout() {
         let handout = fs::read_to_string(handout).unwrap();
         for exercise in &lesson.exercises {
             let todo = exercise.marker(&lesson.name);
-            let own = if lesson.name == "6e" {
-                "components/my-kv/src/lib.rs"
-            } else {
-                "components/my-raft/src/lib.rs"
-            };
-            let file = exercise.file.as_deref().unwrap_or(own);
-            assert!(source(&directory, file).contains(&todo), "{todo}");
+            // The skeleton of a crate of the second track has only one file.
+            let mut files = lesson.paths().map(|path| match directory.join(path) {
+                path if path.is_dir() => path.join("lib.rs"),
+                path => path,
+            });
+            assert!(files.any(|file| fs::read_to_string(file).unwrap().contains(&todo)), "{todo}");
             assert!(handout.contains(&format!("`{}`", exercise.function)), "no handout has {todo}");
         }
     }
@@ -116,7 +115,7 @@ fn the_second_track_gets_no_solution_of_the_first() {
     let crates = fs::read_dir(directory.join("components")).unwrap();
     let crates: BTreeSet<_> = crates.map(|it| it.unwrap().file_name()).collect();
     assert_eq!(crates, ["my-kv".into(), "my-raft".into()].into());
-    assert_eq!(read_all(directory.join("course/lessons"), ".toml").unwrap().len(), 5);
+    assert_eq!(read_all(directory.join("course/lessons"), ".toml").unwrap().len(), 6);
 }
 
 #[test]

@@ -1,13 +1,15 @@
-//! The interface of the second track, as 0.5.0 has promised it.
+//! The interface of the second track, as 0.5.0 has promised it, and as 0.7.0 has extended it for stage 6F.
 //!
 //! This file uses every name, field and variant as strictly as a solution may. If it stops compiling, so do the solutions
 //! of students: undo the change to the judge, instead of changing this file.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use judge::{
-    Action, Apply, Client, ClientId, Command, Config, ELECTION_TICKS, Key, LocalNode, Node, NodeId,
-    Operation, Ready, Rng, Role, Service, Status, Value,
+    Action, Apply, Client, ClientId, Clock, Command, Config, DRIFT_PERCENT, ELECTION_TICKS, Key,
+    LocalNode, Node, NodeId, Operation, Read, ReadId, Ready, Rng, Role, Service, Status, TICK,
+    Value,
 };
 
 /// Has only the traits that a message needs, so that a new bound does not compile.
@@ -125,4 +127,21 @@ fn a_solution_for_version_0_5_compiles() {
     assert_eq!(ELECTION_TICKS, 10_u32);
     assert_eq!(Operation::Add(1, 300).encode(), 0x0201_012c_u32);
     assert_eq!(Operation::decode(0x0201_012c_u32), Operation::Add(1, 300));
+}
+
+#[test]
+fn a_solution_for_version_0_7_compiles() {
+    let _: fn(Config, Disk, Clock) -> Solution = Solution::start_with_clock;
+    let _: fn(&Clock) -> Duration = Clock::now;
+    let _: fn(&mut dyn LocalNode) -> Option<u64> = |node| node.read();
+    let mut solution = Solution::default();
+    let id: ReadId = 0_u64;
+    let _: bool = solution.read(id);
+    let _: Vec<Read> = solution.confirmed_reads();
+    let _: Vec<(u64, Message)> = solution.serve_reads(vec![Read { id, index: 0_u64 }], 0_u64);
+    is_plain::<Read>();
+    can_be_kept::<Clock>();
+
+    assert_eq!(TICK, Duration::from_millis(10));
+    assert_eq!(DRIFT_PERCENT, 10_u32);
 }

@@ -6,6 +6,7 @@ mod project6b;
 mod project6c;
 mod project6d;
 mod project6e;
+mod project6f;
 
 type Judge = judge::Judge<my_raft::Raft>;
 type Cluster<'a> = judge::Cluster<'a, my_raft::Raft>;

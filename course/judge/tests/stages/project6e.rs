@@ -4,7 +4,7 @@ use judge::{Judge, Key, Operation, Stage};
 
 type Cluster<'a> = judge::Cluster<'a, my_raft::Raft, my_kv::Store>;
 
-const JUDGE: Judge<my_raft::Raft, my_kv::Store> = Judge::new(Stage::Service);
+const JUDGE: Judge<my_raft::Raft, my_kv::Store> = Judge::new(Stage::Service).with_clients();
 
 /// Lets all clients perform this many random operations.
 fn work(cluster: &mut Cluster<'_>, operations: usize) {

@@ -3,6 +3,7 @@
 //! Each submission gets a new skeleton, with only the files of the exercises from the student. Each lesson then runs there in a
 //! process group of its own, which is killed at the time limit.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::os::unix::process::CommandExt as _;
@@ -15,14 +16,14 @@ use std::{env, thread};
 use super::output::PAGE;
 use super::progress::{Row, State, quiet_options};
 use super::seeds::new_seed;
-use super::{FIXED_SEEDS, OWN_CRATES, number, target_directory, variable};
+use super::{FIXED_SEEDS, number, target_directory, variable};
 use crate::lesson::{self, Lesson};
 use crate::workspace::{self, Track, files_in};
 use crate::{Result, read, root};
 
 const USAGE: &str = "the command is: make grade DIR=../class LESSONS=2aa,2ab";
 
-const COLUMNS: &str = "student,lesson,points,maximum,state,test,seed,trace,log";
+const COLUMNS: &str = "student,lesson,points,maximum,state,test,seed,trace,log,score";
 
 /// The number of seeds after the fixed ones, in a lesson without whole stores.
 ///
@@ -154,7 +155,7 @@ impl<'a> Grader<'a> {
         student: &str,
         exam: &Exam<'_>,
         maximum: usize,
-    ) -> Result<[String; 9]> {
+    ) -> Result<[String; 10]> {
         let lesson = exam.lesson;
         let name = &lesson.name;
         let log_name = format!("{student}/{name}.txt");
@@ -199,6 +200,7 @@ impl<'a> Grader<'a> {
             seed,
             trace,
             log_name,
+            row.score.map_or_default(|score| score.to_string()),
         ])
     }
 
@@ -266,23 +268,19 @@ impl<'a> Grader<'a> {
 /// Copies the files that a student has to change. It follows no link, which could lead to the solution of somebody else.
 fn copy_exercises<'a>(
     lessons: impl Iterator<Item = &'a Lesson>,
-    graded: &Lesson,
+    graded: &'a Lesson,
     submission: &Path,
     fresh: &Path,
 ) -> Result<()> {
-    // An extra lesson counts only for itself. Otherwise an attempt at it could cost a point in a later lesson.
-    let lessons = lessons.filter(|lesson| !lesson.is_extra || lesson.name == graded.name);
-    let exercises = lessons.flat_map(|lesson| &lesson.exercises);
-    let mut wanted: Vec<_> =
-        exercises.filter_map(|it| it.file.as_ref().map(PathBuf::from)).collect();
-    // A solution of the second track may have modules. An unfinished service must not break the build of earlier stages.
-    let [raft, service] = OWN_CRATES.map(|name| Path::new("components").join(name).join("src"));
-    wanted.push(raft);
-    wanted.extend((graded.name == "6e").then_some(service));
-    let mut files = files_in(submission, Path::new("components"))?;
-    if graded.exercises.iter().filter_map(|it| it.file.as_ref()).any(|it| it.starts_with("lib/")) {
+    // An attempt at an extra lesson must not cost a point in a later one, and an unfinished crate of the second track must
+    // not break the build of the stages before it.
+    let others = lessons.filter(|lesson| !lesson.is_extra && !lesson.is_second_track());
+    let wanted: Vec<_> = others.chain([graded]).flat_map(Lesson::paths).collect();
+    let directories: BTreeSet<_> = wanted.iter().filter_map(|path| path.iter().next()).collect();
+    let mut files = Vec::new();
+    for directory in directories {
         let missing = |error| format!("{error}; lesson {} needs this directory", graded.name);
-        files.extend(files_in(submission, Path::new("lib")).map_err(missing)?);
+        files.extend(files_in(submission, Path::new(directory)).map_err(missing)?);
     }
     files.retain(|file| wanted.iter().any(|wanted| file.starts_with(wanted)));
     if files.is_empty() {

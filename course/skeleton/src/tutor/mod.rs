@@ -38,9 +38,6 @@ const SEARCH_SECONDS: u64 = 20;
 /// The number of lines that are shown of a failure.
 const LINES: usize = 60;
 
-/// The crates that a student writes in the second track.
-const OWN_CRATES: [&str; 2] = ["my-raft", "my-kv"];
-
 /// The outcomes of the tests of a lesson, by name.
 type Outcomes = BTreeMap<String, Outcome>;
 
@@ -125,6 +122,11 @@ fn read_module(file: &Path, directory: &Path) -> String {
     text + &children
 }
 
+/// Returns the crates that a student writes in the second track.
+fn own_crates(lessons: &[Lesson]) -> BTreeSet<&String> {
+    lessons.iter().flat_map(|lesson| &lesson.crates).collect()
+}
+
 /// The workspace of a student.
 pub struct Tutor {
     root: PathBuf,
@@ -142,7 +144,7 @@ impl Tutor {
         let files: BTreeSet<_> = exercises.filter_map(|it| it.file.clone()).collect();
         let read = |file| fs::read_to_string(root.join(file)).ok();
         let mut sources: String = files.iter().filter_map(read).collect();
-        for name in OWN_CRATES {
+        for name in own_crates(&lessons) {
             let directory = root.join("components").join(name).join("src");
             sources += &read_module(&directory.join("lib.rs"), &directory);
         }
@@ -174,6 +176,9 @@ impl Tutor {
             if !unwritten.is_empty() {
                 break;
             }
+            if let Some(score) = score(&outcomes).filter(|_| options.only.is_none()) {
+                println!("{}{score}.", output::SCORE);
+            }
         }
         if passed == 0 {
             let why = options.only.map(|only| format!(", because none has the name {only}"));
@@ -189,7 +194,7 @@ impl Tutor {
 
     /// The grader uses the manifests of the skeleton, so a solution with another dependency would not build there.
     fn warn_of_dependencies(&self) {
-        for name in OWN_CRATES {
+        for name in own_crates(&self.lessons) {
             let path = self.root.join("components").join(name).join("Cargo.toml");
             let text = fs::read_to_string(path).unwrap_or_default();
             let manifest: toml::Table = text.parse().unwrap_or_default();
@@ -276,6 +281,11 @@ fn clearest_first(outcomes: &Outcomes) -> Vec<(&String, &Outcome)> {
 
 fn all_pass(outcomes: &Outcomes) -> bool {
     failures(outcomes).next().is_none()
+}
+
+/// Returns the score that a test has measured, such as "98.5, which is level 2 of 3". It counts only if all tests pass.
+fn score(outcomes: &Outcomes) -> Option<&str> {
+    outcomes.values().find_map(|outcome| outcome.score.as_deref()).filter(|_| all_pass(outcomes))
 }
 
 /// Adds the outcomes of further runs. A test that has failed once has failed.

@@ -9,6 +9,9 @@ pub(super) const PAGE: &str = "open in a browser: ";
 /// The beginning of the line with which a test announces each seed.
 pub(super) const SEED: &str = "running seed ";
 
+/// The beginning of the line with which a test reports a score.
+pub(super) const SCORE: &str = "Score: ";
+
 const UNFINISHED_PAGE: &str = "the unfinished page: ";
 const FAILED_AT: &str = "Failed at ";
 const STUCK: &str = "The test is stuck";

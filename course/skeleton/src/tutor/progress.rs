@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    FIXED_SEEDS, FurtherSeeds, Options, Outcomes, Tutor, all_pass, clearest_first, number,
+    FIXED_SEEDS, FurtherSeeds, Options, Outcomes, Tutor, all_pass, clearest_first, number, score,
 };
 use crate::Result;
 use crate::lesson::{self, Lesson};
@@ -55,6 +55,8 @@ pub(super) struct Row {
     hints: usize,
     pub(super) tests: usize,
     passed: usize,
+    /// Lower is better. Only some lessons have a score, and only if all their tests pass.
+    pub(super) score: Option<f64>,
     /// The clearest failure comes first.
     pub(super) failed: Vec<Failure>,
 }
@@ -183,6 +185,7 @@ impl Row {
             hints: 0,
             tests: outcomes.len(),
             passed: outcomes.len() - failed.len(),
+            score: score(outcomes).and_then(|text| text.split(',').next()?.parse().ok()),
             failed: failed.collect(),
         }
     }
@@ -191,6 +194,9 @@ impl Row {
         let mut parts = vec![self.state.to_string()];
         if self.tests > 0 {
             parts.push(format!(": {} of {} tests", self.passed, self.tests));
+        }
+        if let Some(score) = self.score {
+            parts.push(format!("; score {score}"));
         }
         if self.open > 0 {
             parts.push(format!("; {} of {} functions to write", self.open, lesson.exercises.len()));

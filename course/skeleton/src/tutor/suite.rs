@@ -44,6 +44,8 @@ pub(super) struct Outcome {
     pub(super) seed: Option<u64>,
     /// What the test has printed, as far as a student needs it.
     pub(super) output: String,
+    /// The score, if the test measures one and has passed.
+    pub(super) score: Option<String>,
 }
 
 impl Outcome {
@@ -226,14 +228,21 @@ impl Suite<'_> {
         let package = binary.package().strip_prefix(self.root).unwrap_or(binary.package());
         let mut lines = output::shorten(&whole, self.root, package);
         if has_passed {
-            let is_note =
-                |line: &&String| line.starts_with("Verdict: ") || line.starts_with(output::PAGE);
+            let is_note = |line: &&String| {
+                ["Verdict: ", "Cost: ", output::PAGE].iter().any(|start| line.starts_with(start))
+            };
             let notes: Vec<_> =
                 lines.iter().filter(is_note).map(|it| format!("\n       {it}")).collect();
             if !run.is_search {
                 self.say(&format!("ok     {name}{}", notes.concat()));
             }
-            return Outcome { has_passed, seed, output: String::new() };
+            let score = lines.iter().rev().find_map(|line| line.strip_prefix(output::SCORE));
+            return Outcome {
+                has_passed,
+                seed,
+                output: String::new(),
+                score: score.map(str::to_owned),
+            };
         }
         let expected = output::expectation(binary.package(), path);
         if output::abort(&lines).is_some() {
@@ -250,7 +259,7 @@ impl Suite<'_> {
         if let Some(expected) = expected {
             lines.insert(0, wrap(&format!("Expected: {expected}")));
         }
-        Outcome { has_passed, seed, output: lines.join("\n") }
+        Outcome { has_passed, seed, output: lines.join("\n"), score: None }
     }
 
     /// The watchdog in `tests/support` ends the test after `stuck_after` seconds without progress.

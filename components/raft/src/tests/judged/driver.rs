@@ -70,27 +70,55 @@ pub(super) fn addressed(message: raft::Message) -> (NodeId, Message) {
 }
 
 /// A node of the crate `raft`, and its driver.
-pub struct Driver {
-    node: RawNode<MemoryStorage>,
+pub(super) struct Driver {
+    pub(super) node: RawNode<MemoryStorage>,
     rng: Rng,
+    /// Decides whether the writes of a `Ready` finish only with a later one, or at the next tick.
+    pub(super) is_slow: fn(&raft::Ready, &mut Rng) -> bool,
     /// The `Ready`s whose writes have not finished.
     writing: VecDeque<raft::Ready>,
     /// The effects for the judge's next `Ready`.
     effects: Ready<Self>,
+    /// The reads that the node has confirmed.
+    pub(super) read_states: Vec<raft::ReadState>,
     /// Whether the disk differs from what was saved last.
     is_dirty: bool,
 }
 
 impl Driver {
+    pub(super) fn new(config: Config, Disk(mut disk): Disk) -> Self {
+        let mut effects = Ready::default();
+        if let Some(snapshot) = disk.snapshot(1).ok().filter(|snapshot| snapshot.index() > 0) {
+            effects
+                .apply
+                .push(Apply::Snapshot { index: snapshot.index(), state: snapshot.data.into() });
+        }
+        let rng = Rng::new(config.seed);
+        let config = Config { async_persist: true, ..config };
+        let node =
+            RawNode::new(config, disk, Logger::root(Discard, o!())).expect("the disk is intact");
+        Driver {
+            node,
+            rng,
+            is_slow: |_, rng| !rng.chance(7, 8),
+            writing: VecDeque::new(),
+            effects,
+            read_states: Vec::new(),
+            is_dirty: false,
+        }
+    }
+
     /// Sends what need not wait for the disk, and applies what is committed.
     fn begin(&mut self, mut ready: raft::Ready) {
-        self.effects.messages.extend(ready.messages.drain(..).map(addressed));
-        let committed = std::mem::take(&mut ready.committed_entries);
         // The judge takes a message for one of the sender's current term, and a snapshot goes before all entries.
         let is_urgent = self.node.raft().term() > self.node.storage().hard_state().term
             || ready.snapshot.is_some();
+        let is_slow = !is_urgent && (self.is_slow)(&ready, &mut self.rng);
+        self.read_states.append(&mut ready.read_states);
+        self.effects.messages.extend(ready.messages.drain(..).map(addressed));
+        let committed = std::mem::take(&mut ready.committed_entries);
         self.writing.push_back(ready);
-        if is_urgent || self.rng.chance(7, 8) {
+        if !is_slow {
             self.finish_writes();
         }
         self.effects.apply.extend(committed.iter().filter_map(command_of));
@@ -126,18 +154,8 @@ impl Node for Driver {
     type Message = Message;
     type Disk = Disk;
 
-    fn start(config: judge::Config, Disk(mut disk): Disk) -> Self {
-        let mut effects = Ready::default();
-        if let Some(snapshot) = disk.snapshot(1).ok().filter(|snapshot| snapshot.index() > 0) {
-            effects
-                .apply
-                .push(Apply::Snapshot { index: snapshot.index(), state: snapshot.data.into() });
-        }
-        let rng = Rng::new(config.seed);
-        let config = Config { async_persist: true, ..config_of(config) };
-        let node =
-            RawNode::new(config, disk, Logger::root(Discard, o!())).expect("the disk is intact");
-        Driver { node, rng, writing: VecDeque::new(), effects, is_dirty: false }
+    fn start(config: judge::Config, disk: Disk) -> Self {
+        Driver::new(config_of(config), disk)
     }
 
     fn tick(&mut self) {
