@@ -1,5 +1,7 @@
 //! Stage 6F: reads without the log. The judge checks the index of each read that a node confirms, in all of these tests.
 
+use std::collections::BTreeMap;
+
 use judge::{ClientId, DRIFT_PERCENT, Judge, NodeId, Operation, Role, Stage};
 
 use crate::Cluster;
@@ -368,6 +370,67 @@ fn a_lease_outlives_its_voters() {
             }
         });
     });
+}
+
+/// A voter keeps its guard when it learns of a later term, because its leader may not know that term.
+#[test]
+fn a_lease_outlasts_a_later_term() {
+    LEASES.repeat(3, 3, |cluster| {
+        // Each follower has led before, so the rival responds to an old message of the voter with its own term.
+        let ids = cluster.ids();
+        let mut sent_as_leader = BTreeMap::new();
+        for id in &ids {
+            cluster.elect(*id, &ids);
+            sent_as_leader.insert(*id, cluster.sent());
+        }
+        cluster.heal();
+        let takeover = Takeover::prepare(cluster);
+        let voter = takeover.voters[0];
+        takeover.run(cluster, |cluster| {
+            cluster.repeat(voter, takeover.rival, 1, sent_as_leader[&voter]);
+        });
+    });
+}
+
+/// Whatever a leader takes for an acknowledgement has started a guard, even a rejection or the response to a snapshot.
+#[test]
+fn a_lease_rests_on_a_lagging_voter() {
+    for is_compacted in [false, true] {
+        LEASES.repeat(3, 2, |cluster| {
+            cluster.latency = 1..2;
+            cluster.commit_on(&cluster.ids());
+            let voter = cluster.random(1..4);
+            let others = cluster.except(&[voter]);
+            cluster.isolate(&[voter]);
+            cluster.pause(voter);
+            cluster.commit_on(&others);
+            // A new leader does not know where the log of the voter ends.
+            for id in &others {
+                if is_compacted {
+                    cluster.compact(*id);
+                }
+                cluster.crash(*id);
+                cluster.start(*id);
+            }
+            let old = cluster.read_on(&others);
+            cluster.commit_on(&others);
+            let rival = cluster.except(&[voter, old])[0];
+            // The rejection lets the leader find out that the voter needs a snapshot.
+            if is_compacted {
+                cluster.repeat(old, voter, 1, cluster.sent());
+                cluster.repeat(voter, old, 1, cluster.sent());
+            }
+
+            // All guards end, and then the voter gets a single message.
+            cluster.isolate(&[old]);
+            cluster.pause(old);
+            cluster.run_for(35);
+            cluster.read(old);
+            cluster.resume(voter);
+            cluster.repeat(old, voter, 1, cluster.sent());
+            Takeover { old, loyal: None, rival, voters: vec![voter] }.run(cluster, |_| ());
+        });
+    }
 }
 
 /// Voters that respect a lease still replace a leader that is gone, and take back a node with a higher term.
