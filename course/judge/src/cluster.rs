@@ -185,6 +185,11 @@ impl<'a, N: Node, S: Service> Cluster<'a, N, S> {
         self.delayed.insert((from, to), Vec::new());
     }
 
+    /// Ends the delay on a link. Its delayed messages are lost.
+    pub fn heal_link(&mut self, from: u64, to: u64) {
+        self.delayed.remove(&(from, to));
+    }
+
     /// Delivers the delayed messages in their order. They have passed before any later partition began.
     pub fn release(&mut self, from: u64, to: u64) {
         self.record_fault(|| format!("the delayed messages from {from} reach {to}"));

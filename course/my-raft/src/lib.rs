@@ -62,7 +62,10 @@ impl<const WINDOW: usize, const SENDS_FIRST: bool> Node for Raft<WINDOW, SENDS_F
     type Disk = Disk;
 
     fn start(config: Config, disk: Disk) -> Self {
-        Raft { driver: Driver::start(config, disk), lease: None, confirmed: Vec::new() }
+        let mut driver = Driver::start(config, disk);
+        // A round of heartbeats writes nothing, and must not wait for the next tick.
+        driver.is_slow = |ready, rng| ready.must_sync && rng.chance(1, 8);
+        Raft { driver, lease: None, confirmed: Vec::new() }
     }
 
     fn start_with_clock(config: Config, disk: Disk, clock: Clock) -> Self {

@@ -182,6 +182,7 @@ fn rounds_confirm_reads() {
 fn rounds_begin_at_once() {
     ROUNDS.run(3, |cluster| {
         let leader = cluster.read_on(&cluster.ids());
+        cluster.run_for(5);
         for _ in 0..20 {
             let millis = cluster.random(20..50);
             cluster.run_for_millis(millis);
@@ -569,12 +570,16 @@ fn the_service_begins_a_read_for_each_request() {
             cluster.begin(first, Operation::Get(0));
             cluster.run_for(2);
             cluster.isolate(&[old]);
+            // A retry would replace the read that waits for these acknowledgements.
+            cluster.delay(first, old);
             // The old leader must not step down for lack of responses.
             cluster.pause(old);
             cluster.begin(writer, Operation::Put(0, 1000));
             cluster.finish();
 
-            begin_at(cluster, old, if is_same_client { first } else { third }, Operation::Get(0));
+            let reader = if is_same_client { first } else { third };
+            cluster.heal_link(first, old);
+            begin_at(cluster, old, reader, Operation::Get(0));
             cluster.run_for(60);
             cluster.resume(old);
             for id in &others {
