@@ -67,7 +67,7 @@ SKELETON := "$(TARGET_DIR)/debug/skeleton"
 course: skeleton ## a skeleton to fill in; DIR=../my-tinykv FROM=3a BUG=n
 	@$(SKELETON) course "$(workspace)" "$(FROM)" "$(BUG)"
 	@$(CARGO) update --quiet --workspace --manifest-path "$(workspace)/Cargo.toml"
-project%: skeleton ## the tests of lesson 1, 2aa, ... 6f; ONLY=test SEED=n SECONDS=n REAL=0 TRACE=1
+project%: skeleton ## the tests of lesson 1, 2aa, ... 7c; ONLY=test SEED=n SECONDS=n REAL=0 TRACE=1
 	@$(SKELETON) project $*
 progress: skeleton ## the state of all lessons; JSON=1 SEED=n SEEDS=n
 	@$(SKELETON) progress

@@ -2,7 +2,7 @@
 
 #![expect(clippy::print_stderr, reason = "a failure tells its steps")]
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -30,14 +30,12 @@ const RETRIED: [&str; 4] = ["=> locked by", "=> alive", "=> not the leader", "wh
 pub(crate) struct Narrator {
     script: Vec<Step>,
     lines: Vec<(Duration, String)>,
-    /// What the page shows for each account.
-    drawn: BTreeMap<&'static str, String>,
     recording: Recording,
 }
 
 impl Narrator {
     pub(crate) fn new(script: &[Step], recording: Recording) -> Self {
-        Narrator { script: script.to_vec(), lines: Vec::new(), drawn: BTreeMap::new(), recording }
+        Narrator { script: script.to_vec(), lines: Vec::new(), recording }
     }
 
     /// Adds an event. The trace leaves out those of the kind [`Kind::Work`].
@@ -55,10 +53,7 @@ impl Narrator {
             let records = judge.records.iter().rev().filter(|(key, ..)| *key == account);
             let lines: Vec<_> =
                 records.map(|(key, start_ts, state)| judge.record(key, start_ts, state)).collect();
-            let text = lines.join("\n");
-            if self.drawn.insert(account, text.clone()).as_ref() != Some(&text) {
-                self.recording.key(account, text);
-            }
+            self.recording.key(account, lines.join("\n"));
         }
     }
 

@@ -13,7 +13,8 @@ use crate::group::Group;
 use crate::history::{Event, Setup, Stage};
 use crate::network::Address;
 use crate::node::{ELECTION_TICKS, Node, NodeId, Role};
-use crate::service::{Operation, Service};
+use crate::service::{Key, Operation, Service};
+use crate::simulation::{AnySetup as _, Simulation as _};
 
 /// The number of keys that the clients of a service use.
 pub(crate) const KEYS: u64 = 2;
@@ -409,6 +410,10 @@ impl<'a, N: Node, S: Service> Adversary<'a, N, S> {
 /// Returns an operation whose effect shows in later results, so that a lost or repeated one does too.
 pub(crate) fn random_operation(rng: &mut Rng) -> Operation {
     let key = u8::try_from(rng.below(KEYS)).expect("there are few keys");
+    random_operation_on(key, rng)
+}
+
+pub(crate) fn random_operation_on(key: Key, rng: &mut Rng) -> Operation {
     let number = u16::try_from(rng.range(1..10)).expect("it is small");
     match rng.below(5) {
         0 | 1 => Operation::Get(key),

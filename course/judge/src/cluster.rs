@@ -14,6 +14,7 @@ use crate::history::{Event, Setup, Stage, is_client};
 use crate::network::Address;
 use crate::node::{Command, ELECTION_TICKS, Node, NodeId, ReadId, Role, Status};
 use crate::service::{ClientId, Key, NoService, Operation, Service};
+use crate::simulation::{AnySetup as _, Simulation as _};
 
 #[expect(clippy::cast_possible_truncation, reason = "a tick is short")]
 pub(crate) const TICK_MILLIS: u64 = TICK.as_millis() as u64;

@@ -7,6 +7,7 @@ use test_support::property::enforce;
 use test_support::trace::mix;
 
 use crate::clock::RATES;
+use crate::cluster::Cluster;
 use crate::history::{Event, Setup, Stage};
 use crate::linearizable::Linearizable;
 use crate::network::{Address, Network};
@@ -15,6 +16,7 @@ use crate::reads::Reads;
 use crate::served::Served;
 use crate::server::Server;
 use crate::service::{Action, Client, ClientId, LocalNode, Service};
+use crate::simulation::{AnySetup as _, Simulation};
 use crate::trace::Trace;
 use crate::verdict::{Machine, Rules};
 use crate::view::View;
@@ -85,13 +87,18 @@ pub(crate) struct Group<N: Node, S: Service> {
     next_command: Command,
     /// The command of the last proposal or the id of the last read, if the node has accepted it.
     pub(crate) accepted: Option<u64>,
-    /// Recording is slow, so only a run that is shown has a trace.
     pub(crate) trace: Option<Trace>,
 }
 
-impl<N: Node, S: Service> Group<N, S> {
-    /// Creates a group that waits for [`Event::Begin`].
-    pub(crate) fn new(setup: Setup, trace: Option<Trace>) -> Self {
+impl<N: Node, S: Service> Simulation for Group<N, S> {
+    type Setup = Setup;
+    type Event = Event;
+    type Content = Content<N, S>;
+
+    const MEMBER: &'static str = "node";
+    const PLAYED_MAX: usize = 800_000;
+
+    fn new(setup: Setup, trace: Option<Trace>) -> Self {
         Group {
             setup,
             events: Vec::new(),
@@ -110,8 +117,7 @@ impl<N: Node, S: Service> Group<N, S> {
         }
     }
 
-    /// Plays an event, unless it is impossible now. Returns whether it has done so. A violation of a rule is a panic.
-    pub(crate) fn play(&mut self, event: Event) -> bool {
+    fn play(&mut self, event: Event) -> bool {
         if !self.is_possible(event) {
             return false;
         }
@@ -153,6 +159,35 @@ impl<N: Node, S: Service> Group<N, S> {
         true
     }
 
+    fn recover(&mut self) {
+        Cluster::new(self).recover();
+    }
+
+    fn events(&self) -> &[Event] {
+        &self.events
+    }
+
+    fn changes(&self) -> &[usize] {
+        &self.changes
+    }
+
+    fn network(&self) -> &Network<Content<N, S>> {
+        &self.network
+    }
+
+    fn trace(&mut self) -> Option<&mut Trace> {
+        self.trace.as_mut()
+    }
+
+    fn describe(&self) -> Vec<String> {
+        let state = |(id, Server { memory, .. }): (_, &Server<N, S>)| {
+            format!("Node {id} is now: {}, log {}", memory.role(), memory.log())
+        };
+        self.servers.iter().map(state).collect()
+    }
+}
+
+impl<N: Node, S: Service> Group<N, S> {
     fn is_possible(&self, event: Event) -> bool {
         let runs = |id| self.servers.get(&id).is_none_or(|server| server.node.is_some());
         match event {
@@ -485,12 +520,6 @@ impl<N: Node, S: Service> Group<N, S> {
         if self.setup.stage >= Stage::Persistence {
             let disks: Vec<_> = self.servers.values().map(|server| &server.saved).collect();
             enforce(self.rules.check_disks(&disks));
-        }
-    }
-
-    pub(crate) fn record(&mut self, record: impl FnOnce(&mut Trace)) {
-        if let Some(trace) = &mut self.trace {
-            record(trace);
         }
     }
 

@@ -1,4 +1,4 @@
-//! A run as a list of events, and its text.
+//! The setup and the events of a run of project 6, and their text.
 
 use std::fmt;
 use std::ops::Range;
@@ -7,6 +7,7 @@ use crate::clock::RATES;
 use crate::network::Address;
 use crate::node::NodeId;
 use crate::service::{ClientId, Operation};
+use crate::simulation::{AnyEvent, AnySetup, Cause};
 
 /// A group has at most nine nodes, so the ids from here on are free for clients.
 const FIRST_CLIENT: ClientId = 11;
@@ -63,9 +64,30 @@ impl Setup {
     pub(crate) fn clients(self) -> Range<ClientId> {
         FIRST_CLIENT..FIRST_CLIENT + self.clients
     }
+}
 
-    pub(crate) fn has_clocks(self) -> bool {
+impl AnySetup for Setup {
+    fn size(self) -> u64 {
+        self.size
+    }
+
+    fn has_clocks(self) -> bool {
         self.stage >= Stage::Leases
+    }
+
+    fn with_only(self, members: &[u64]) -> Option<Self> {
+        // A smaller group is a special case, which would hide what the failure is about.
+        (members.len() >= 3).then_some(Setup { size: members.len() as u64, ..self })
+    }
+
+    fn to_numbers(self) -> Vec<u64> {
+        vec![self.stage as u64, self.size, self.clients, self.seed]
+    }
+
+    fn from_numbers(numbers: &[u64]) -> Option<Self> {
+        let &[stage, size, clients, seed] = numbers else { return None };
+        let stage = *STAGES.get(usize::try_from(stage).ok()?)?;
+        Some(Setup { stage, size, clients, seed })
     }
 }
 
@@ -99,18 +121,40 @@ pub(crate) enum Event {
     Apply(NodeId),
 }
 
-impl Event {
-    /// Replaces the ids of nodes and clients. Returns `None` if `rename` does so for one of them.
-    pub(crate) fn renamed(self, rename: impl Fn(u64) -> Option<u64>) -> Option<Event> {
+impl AnyEvent for Event {
+    const BEGIN: Self = Event::Begin;
+
+    fn deliver(address: Address) -> Self {
+        Event::Deliver(address)
+    }
+
+    fn cause(self) -> Cause {
+        match self {
+            Event::Deliver(address) => Cause::Message(address),
+            Event::Tick(_) => Cause::Tick,
+            Event::Timeout(_) => Cause::Timeout,
+            Event::Begin
+            | Event::Propose(_)
+            | Event::Crash(_)
+            | Event::Start(_)
+            | Event::Compact(_)
+            | Event::Invoke(..)
+            | Event::Read(_)
+            | Event::Time(_)
+            | Event::Drift(..)
+            | Event::Busy(_)
+            | Event::Ready(_)
+            | Event::Lag(_)
+            | Event::Apply(_) => Cause::Outside,
+        }
+    }
+
+    fn renamed(self, rename: impl Fn(u64) -> Option<u64>) -> Option<Event> {
         Some(match self {
             Event::Begin | Event::Invoke(..) | Event::Time(_) => self,
             Event::Tick(id) => Event::Tick(rename(id)?),
             Event::Timeout(id) => Event::Timeout(rename(id)?),
-            Event::Deliver(address) => {
-                let from = rename(address.from)?;
-                let to = rename(address.to)?;
-                Event::Deliver(Address { from, to, ..address })
-            }
+            Event::Deliver(address) => Event::Deliver(address.renamed(rename)?),
             Event::Propose(id) => Event::Propose(rename(id)?),
             Event::Crash(id) => Event::Crash(rename(id)?),
             Event::Start(id) => Event::Start(rename(id)?),
@@ -124,17 +168,12 @@ impl Event {
         })
     }
 
-    fn parse(line: &str) -> Option<Event> {
-        let (name, numbers) = split(line)?;
-        Some(match (name, &numbers[..]) {
+    fn parse(name: &str, numbers: &[u64]) -> Option<Event> {
+        Some(match (name, numbers) {
             ("begin", []) => Event::Begin,
             ("tick", &[id]) => Event::Tick(id),
             ("timeout", &[id]) => Event::Timeout(id),
-            ("deliver", &[from, to, cause, ordinal]) => {
-                let cause = cause.try_into().ok()?;
-                let ordinal = ordinal.try_into().ok()?;
-                Event::Deliver(Address { from, to, cause, ordinal })
-            }
+            ("deliver", _) => Event::Deliver(Address::parse(numbers)?),
             ("propose", &[id]) => Event::Propose(id),
             ("crash", &[id]) => Event::Crash(id),
             ("start", &[id]) => Event::Start(id),
@@ -160,9 +199,7 @@ impl fmt::Display for Event {
             Event::Begin => write!(f, "begin"),
             Event::Tick(id) => write!(f, "tick {id}"),
             Event::Timeout(id) => write!(f, "timeout {id}"),
-            Event::Deliver(Address { from, to, cause, ordinal }) => {
-                write!(f, "deliver {from} {to} {cause} {ordinal}")
-            }
+            Event::Deliver(address) => write!(f, "deliver {address}"),
             Event::Propose(id) => write!(f, "propose {id}"),
             Event::Crash(id) => write!(f, "crash {id}"),
             Event::Start(id) => write!(f, "start {id}"),
@@ -179,54 +216,11 @@ impl fmt::Display for Event {
     }
 }
 
-/// A run that can be replayed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct History {
-    pub(crate) setup: Setup,
-    pub(crate) events: Vec<Event>,
-    /// Whether all faults end after the events, and the group must then work again.
-    pub(crate) has_recovery: bool,
-}
-
-impl History {
-    /// Reads the text that `Display` writes.
-    pub(crate) fn parse(text: &str) -> Option<History> {
-        let mut lines = text.lines();
-        let (_, numbers) = split(lines.next()?)?;
-        let [stage, size, clients, seed, has_recovery] = numbers[..] else { return None };
-        let stage = *STAGES.get(usize::try_from(stage).ok()?)?;
-        Some(History {
-            setup: Setup { stage, size, clients, seed },
-            events: lines.map(Event::parse).collect::<Option<_>>()?,
-            has_recovery: has_recovery == 1,
-        })
-    }
-}
-
-impl fmt::Display for History {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Setup { stage, size, clients, seed } = self.setup;
-        writeln!(
-            f,
-            "setup {} {size} {clients} {seed} {}",
-            stage as u8,
-            u8::from(self.has_recovery)
-        )?;
-        self.events.iter().try_for_each(|event| writeln!(f, "{event}"))
-    }
-}
-
-/// Splits a line into a word and numbers.
-fn split(line: &str) -> Option<(&str, Vec<u64>)> {
-    let mut words = line.split(' ');
-    let name = words.next()?;
-    let numbers = words.map(|word| word.parse().ok()).collect::<Option<_>>()?;
-    Some((name, numbers))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    type History = crate::simulation::History<Setup, Event>;
 
     #[test]
     fn a_history_is_read_as_it_was_written() {

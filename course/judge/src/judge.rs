@@ -1,23 +1,18 @@
-//! Runs a test for each seed, and shows its first failure.
-
-#![expect(clippy::print_stderr, reason = "a failure tells its history")]
+//! The ways in which a test of project 6 can drive a group.
 
 use std::cell::Cell;
-use std::fs;
 use std::marker::PhantomData;
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
-use test_support::trace::{Recording, Test, catch_silently, is_traced, mix, seeds, setting};
+use test_support::trace::{Test, mix, seeds};
 
 use crate::adversary::Adversary;
 use crate::cluster::Cluster;
 use crate::group::Group;
-use crate::history::{Event, History, Setup, Stage};
+use crate::history::{Setup, Stage};
 use crate::node::Node;
+use crate::runner;
 use crate::score::{self, Cost, LOADS, Score};
 use crate::service::{NoService, Service};
-use crate::shrink::{Orphans, replay, shrink};
-use crate::trace::Trace;
 
 /// A recovery takes longer than the schedule before it, so only one schedule in this many has one.
 const SCHEDULES_PER_RECOVERY: u64 = 3;
@@ -83,88 +78,16 @@ impl<N: Node, S: Service> Judge<N, S> {
     }
 
     fn examine(&self, size: u64, runs: u64, drive: impl Fn(&mut Group<N, S>)) {
-        let drive = |group: &mut Group<N, S>| {
-            test_support::watchdog::feed();
-            group.play(Event::Begin);
-            drive(group);
-        };
         let seeds: Box<dyn Iterator<Item = u64>> = match self.seed {
             Some(seed) => Box::new(std::iter::once(seed)),
             None => Box::new(seeds()),
         };
         for seed in seeds {
-            let test = Test::current().with_seed(seed);
-            if setting("REPLAY", 0) != 0 {
-                return Self::show(test.clone(), &load(&test));
-            }
-            for run in 1..=runs {
+            let setup = |run| {
                 let seed = mix(mix(seed, size), run);
-                let setup = Setup { stage: self.stage, size, clients: self.clients, seed };
-                let mut group = Group::new(setup, is_traced().then(|| trace_of(test.clone())));
-                let outcome = catch_silently(|| drive(&mut group));
-                if outcome.is_err() || run < runs {
-                    group.record(|trace| trace.recording.discard_page());
-                }
-                if let Err(message) = outcome {
-                    Self::report(test, group, drive);
-                    panic!(
-                        "{message}\nThe same run has then passed. Does the code read a clock, or a HashMap?"
-                    );
-                }
-            }
+                Setup { stage: self.stage, size, clients: self.clients, seed }
+            };
+            runner::examine(&Test::current().with_seed(seed), (1..=runs).map(setup), &drive);
         }
     }
-
-    /// Repeats a failure with a page, and so panics.
-    fn report(test: Test, group: Group<N, S>, drive: impl Fn(&mut Group<N, S>)) {
-        let setup = group.setup;
-        match shrink(group) {
-            Some(history) => {
-                save(&test, &history);
-                Self::show(test, &history);
-            }
-            // An expectation of the test itself has failed, which needs all its steps.
-            None => drive(&mut Group::new(setup, Some(trace_of(test)))),
-        }
-    }
-
-    /// Plays a history, and tells it if it fails.
-    fn show(mut test: Test, history: &History) {
-        test.command.push_str(" REPLAY=1");
-        let mut group = Group::<N, S>::new(history.setup, Some(trace_of(test)));
-        let mut recovery = usize::MAX;
-        let outcome = catch_unwind(AssertUnwindSafe(|| {
-            replay(&mut group, history.events.iter().copied().enumerate(), Orphans::Skip);
-            recovery = group.events.len();
-            if history.has_recovery {
-                Cluster::new(&mut group).recover();
-            }
-        }));
-        if let Err(panic) = outcome {
-            group.record(|trace| eprintln!("{}", trace.text(history.setup.size, recovery)));
-            resume_unwind(panic);
-        }
-    }
-}
-
-fn trace_of(test: Test) -> Trace {
-    Trace::new(Recording::of(test, "node"))
-}
-
-fn save(test: &Test, history: &History) {
-    let path = test.path("txt");
-    let directory = path.parent().expect("it is in a directory");
-    let written =
-        fs::create_dir_all(directory).and_then(|()| fs::write(&path, history.to_string()));
-    if let Err(error) = written {
-        eprintln!("cannot write {}: {error}", path.display());
-    }
-}
-
-fn load(test: &Test) -> History {
-    let path = test.path("txt");
-    let history = fs::read_to_string(&path).ok().and_then(|text| History::parse(&text));
-    history.unwrap_or_else(|| {
-        panic!("{} has no history of a failure. Run the test without REPLAY.", path.display())
-    })
 }

@@ -1,5 +1,6 @@
 //! Judges any implementation of Raft by its behaviour. In the second track of the course, the student writes all of Raft
-//! behind the trait [`Node`], and then a [`Service`] on top. `docs/course/6a.md` is the first handout.
+//! behind the trait [`Node`], and then a [`Service`] on top. `docs/course/6a.md` is the first handout. Project 7 has
+//! its traits in [`shards`], and shares the runner, the shrinking and the traces.
 //!
 //! A run is a list of events, which a `Group` plays and checks one by one. Either a [`Cluster`] chooses them in simulated
 //! time, or an `Adversary` in any order. The [`Judge`] removes events from a run that has failed, and shows what remains.
@@ -15,11 +16,14 @@ mod linearizable;
 mod network;
 mod node;
 mod reads;
+mod runner;
 mod score;
 mod served;
 mod server;
 mod service;
+pub mod shards;
 mod shrink;
+mod simulation;
 mod trace;
 mod verdict;
 mod view;

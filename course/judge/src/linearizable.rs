@@ -36,7 +36,7 @@ impl State {
     }
 }
 
-fn key_of(operation: Operation) -> Key {
+pub(crate) fn key_of(operation: Operation) -> Key {
     let (Operation::Get(key) | Operation::Put(key, _) | Operation::Add(key, _)) = operation;
     key
 }

@@ -1,5 +1,7 @@
 //! All messages of a run. Each can be delivered at any later time, and any number of times.
 
+use std::fmt;
+
 /// How far [`Network::latest`] searches. Without a limit, the time to shrink a storm of messages would be quadratic.
 const RECENT: usize = 256;
 
@@ -12,6 +14,26 @@ pub(crate) struct Address {
     pub(crate) cause: usize,
     /// The number of earlier messages of this event on the same link.
     pub(crate) ordinal: usize,
+}
+
+impl Address {
+    /// Replaces the ids of the sender and the receiver. Returns `None` if `rename` does so for one of them.
+    pub(crate) fn renamed(self, rename: impl Fn(u64) -> Option<u64>) -> Option<Self> {
+        Some(Address { from: rename(self.from)?, to: rename(self.to)?, ..self })
+    }
+
+    /// Reads the numbers that `Display` writes.
+    pub(crate) fn parse(numbers: &[u64]) -> Option<Self> {
+        let &[from, to, cause, ordinal] = numbers else { return None };
+        Some(Address { from, to, cause: cause.try_into().ok()?, ordinal: ordinal.try_into().ok()? })
+    }
+}
+
+impl fmt::Display for Address {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Address { from, to, cause, ordinal } = self;
+        write!(f, "{from} {to} {cause} {ordinal}")
+    }
 }
 
 pub(crate) struct Envelope<M> {

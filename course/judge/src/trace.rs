@@ -14,10 +14,10 @@ use crate::view::View;
 const REGION: u64 = 1;
 
 /// The length to which a message is cut in a line. The page has more of it.
-const MESSAGE_CHARS_MAX: usize = 130;
+const MESSAGE_CHARS_MAX: usize = 140;
 
 /// The number of lines at the end of a history that the terminal shows, and of a recovery.
-const LINES_MAX: usize = 30;
+const LINES_MAX: usize = 40;
 const RECOVERY_LINES_MAX: usize = 6;
 
 /// An event, and what it has changed.
@@ -56,8 +56,16 @@ impl Trace {
         let (kind, text) = match event {
             Event::Begin | Event::Time(_) => return,
             Event::Deliver(address) => {
-                let text = self.deliver(address, detail, is_duplicate);
-                return self.lines.push(Line { position, time: None, text, effects: Vec::new() });
+                let Address { from, to, .. } = address;
+                let message = detail.strip_prefix(&format!("{from} -> {to} ")).unwrap_or(detail);
+                let again = if is_duplicate { " (a duplicate)" } else { "" };
+                self.message(address, format!("{message}{again}"), false);
+                return self.add_delivery(
+                    position,
+                    address.cause,
+                    &format!("{from} -> {to} {message}"),
+                    is_duplicate,
+                );
             }
             Event::Tick(id) | Event::Timeout(id) => {
                 (Kind::Note, format!("a timer of {} expires", name(id)))
@@ -87,6 +95,11 @@ impl Trace {
         } else {
             self.recording.text(kind, text.clone());
         }
+        self.add_line(position, text);
+    }
+
+    /// Adds the line of the event at `position`.
+    pub(crate) fn add_line(&mut self, position: usize, text: String) {
         self.lines.push(Line { position, time: None, text, effects: Vec::new() });
     }
 
@@ -103,10 +116,14 @@ impl Trace {
         self.lines.pop();
     }
 
-    /// Records a message on the page, and returns its line.
-    fn deliver(&mut self, address: Address, message: &str, is_duplicate: bool) -> String {
-        let Address { from, to, cause, .. } = address;
-        let message = message.strip_prefix(&format!("{from} -> {to} ")).unwrap_or(message);
+    /// Adds the line of a message, which was sent in the event at the position `cause`.
+    pub(crate) fn add_delivery(
+        &mut self,
+        position: usize,
+        cause: usize,
+        message: &str,
+        is_duplicate: bool,
+    ) {
         let sent_in = self.lines.partition_point(|line| line.position <= cause);
         let remark = if is_duplicate {
             format!(" (from event {sent_in}, again)")
@@ -115,13 +132,7 @@ impl Trace {
         } else {
             String::new()
         };
-        let again = if is_duplicate { " (a duplicate)" } else { "" };
-        self.message(address, format!("{message}{again}"), false);
-        let mut short: String = message.chars().take(MESSAGE_CHARS_MAX).collect();
-        if short.len() < message.len() {
-            short.push_str(" ...");
-        }
-        format!("{from} -> {to} {short}{remark}")
+        self.add_line(position, format!("{}{remark}", shortened(message)));
     }
 
     /// Records a message on the page. Only nodes have a lane there.
@@ -145,7 +156,8 @@ impl Trace {
         self.add_to_line(text);
     }
 
-    fn add_to_line(&mut self, text: String) {
+    /// Adds an effect of the current event, without recording it on the page.
+    pub(crate) fn add_to_line(&mut self, text: String) {
         if let Some(line) = self.lines.last_mut() {
             line.effects.push(text);
         }
@@ -198,20 +210,26 @@ impl Trace {
         self.recording.open_at(stopped);
     }
 
-    /// Returns the text for the terminal. The events from the position `recovery` on are those of the recovery.
-    pub(crate) fn text(&self, size: u64, recovery: usize) -> String {
+    /// Returns the text for the terminal. The events from the position `recovery` on are those of the recovery, which
+    /// has led to these `states`.
+    pub(crate) fn text(
+        &self,
+        member: &str,
+        size: u64,
+        recovery: usize,
+        states: Vec<String>,
+    ) -> String {
+        let members = if size == 1 { member.to_owned() } else { format!("{member}s") };
         let count = self.lines.partition_point(|line| line.position < recovery);
+        let events = if count == 1 { "event" } else { "events" };
         let mut text = vec![format!(
-            "The shortest history found has {size} nodes and {count} events. Each other message is lost."
+            "The shortest history found has {size} {members} and {count} {events}. Each other message is lost."
         )];
         text.extend(self.last_lines(0..count, LINES_MAX));
         if count < self.lines.len() {
-            text.push("Then all nodes run, and the network is healthy.".to_owned());
+            text.push(format!("Then all {member}s run, and the network is healthy."));
             text.extend(self.last_lines(count..self.lines.len(), RECOVERY_LINES_MAX));
-            let state = |(id, view): (_, &View)| {
-                format!("Node {id} is now: {}, log {}", view.role(), view.log())
-            };
-            text.extend(self.views.iter().map(state));
+            text.extend(states);
         }
         text.join("\n")
     }
@@ -228,6 +246,12 @@ impl Trace {
         });
         omitted.into_iter().chain(lines).collect()
     }
+}
+
+/// Cuts a text to the length that a line allows.
+pub(crate) fn shortened(text: &str) -> String {
+    let short: String = text.chars().take(MESSAGE_CHARS_MAX).collect();
+    if short.len() < text.len() { short + " ..." } else { short }
 }
 
 fn name(id: u64) -> String {

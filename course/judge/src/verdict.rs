@@ -90,6 +90,11 @@ impl Rules {
         self.applied.len()
     }
 
+    /// Returns these commands in their order.
+    pub(crate) fn commands(&self) -> impl Iterator<Item = Command> {
+        self.applied.iter().map(|(_, command, _)| *command)
+    }
+
     pub(crate) fn newest(&self) -> Newest {
         self.applied.last().map_or_default(|&(index, _, node)| Newest { index, node })
     }

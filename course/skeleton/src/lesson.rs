@@ -9,6 +9,9 @@ use syn::{Block, Expr, ExprMatch, ImplItem, Item, Stmt, Type};
 
 use crate::{Result, read, read_all, root};
 
+/// The file in a workspace that names the lesson with which the student begins.
+pub const FIRST: &str = "course/lessons/first.txt";
+
 /// The file of a lesson.
 #[derive(Debug, Deserialize)]
 pub struct Lesson {

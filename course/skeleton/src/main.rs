@@ -54,10 +54,11 @@ fn create(directory: &Path, from: &str, bug: &str) -> Result<String> {
     let shown = directory.display();
     if bug.is_empty() {
         let open = if from.is_empty() { &lessons } else { lesson::from(&lessons, from)? };
+        let first = &open[0].name;
         workspace::create(directory, Track::of(&open[0]), |directory| {
+            std::fs::write(directory.join(lesson::FIRST), first)?;
             open.iter().try_for_each(|it| it.cut(directory).map(drop))
         })?;
-        let first = &open[0].name;
         return Ok(format!(
             "Your TinyKV is in {shown}. Read docs/course/README.md and docs/course/{first}.md there, and run:\n    \
              cd \"{shown}\"\n    make project{first}"

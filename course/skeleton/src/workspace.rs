@@ -11,7 +11,7 @@ use crate::{Result, experiments, read, root};
 pub enum Track {
     /// The whole store, and the lessons of both tracks.
     First,
-    /// Only the judge, its handouts, and the student's two crates.
+    /// Only the judge, its handouts, and the student's own crates.
     Second,
 }
 
@@ -33,10 +33,12 @@ const COPIED: &[&str] = &[
     "NOTICE",
     "course/judge",
     "course/lessons/6*",
+    "course/lessons/7*",
     "course/skeleton/src",
     "docs/course/2a*",
     "docs/course/2c.md",
     "docs/course/6*",
+    "docs/course/7*",
     "docs/course/README.md",
     "docs/course/consistency.md",
     "docs/course/figures",
@@ -91,6 +93,8 @@ const WRITTEN: Written = &[
     ("components/my-kv/src/lib.rs", &["my-kv.txt"]),
     ("components/my-raft/Cargo.toml", &["my-raft.toml"]),
     ("components/my-raft/src/lib.rs", &["my-raft.txt"]),
+    ("components/my-shards/Cargo.toml", &["my-shards.toml"]),
+    ("components/my-shards/src/lib.rs", &["my-shards.txt"]),
 ];
 
 const WRITTEN_FOR_FIRST: Written = &[

@@ -114,8 +114,8 @@ fn the_second_track_gets_no_solution_of_the_first() {
     course(&directory, "6a", "").unwrap();
     let crates = fs::read_dir(directory.join("components")).unwrap();
     let crates: BTreeSet<_> = crates.map(|it| it.unwrap().file_name()).collect();
-    assert_eq!(crates, ["my-kv".into(), "my-raft".into()].into());
-    assert_eq!(read_all(directory.join("course/lessons"), ".toml").unwrap().len(), 6);
+    assert_eq!(crates, ["my-kv".into(), "my-raft".into(), "my-shards".into()].into());
+    assert_eq!(read_all(directory.join("course/lessons"), ".toml").unwrap().len(), 9);
 }
 
 #[test]

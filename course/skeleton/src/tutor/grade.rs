@@ -258,7 +258,7 @@ impl<'a> Grader<'a> {
         command.env("CARGO_TARGET_DIR", self.home.join("target"));
         command.env("CLUSTER_OPTIONS", "--config=.cargo/optimised.toml");
         command.env("SEED", self.seed.to_string()).env("SEEDS", exam.seeds.to_string());
-        for name in ["ONLY", "REPLAY", "TRACE", "UPDATE_GOLDENFILES"] {
+        for name in ["ONLY", "RAFT", "REPLAY", "TRACE", "UPDATE_GOLDENFILES"] {
             command.env_remove(name);
         }
         command

@@ -61,7 +61,7 @@ impl Tutor {
 
     /// Of several exercises with this name, returns one that is not written yet.
     fn find(&self, name: &str) -> Option<(&Lesson, &Exercise)> {
-        let all = self.lessons.iter().flat_map(|it| it.exercises.iter().map(move |one| (it, one)));
+        let all = self.ahead().flat_map(|it| it.exercises.iter().map(move |one| (it, one)));
         let is_open =
             |(lesson, exercise): &(&Lesson, &Exercise)| self.is_unwritten(lesson, exercise);
         if name.is_empty() {

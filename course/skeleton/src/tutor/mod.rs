@@ -131,6 +131,8 @@ fn own_crates(lessons: &[Lesson]) -> BTreeSet<&String> {
 pub struct Tutor {
     root: PathBuf,
     lessons: Vec<Lesson>,
+    /// The position of the lesson with which the student has begun.
+    first: usize,
     /// The text of the files with exercises. A backup beside them would still have its markers, so it is left out.
     sources: String,
 }
@@ -148,7 +150,16 @@ impl Tutor {
             let directory = root.join("components").join(name).join("src");
             sources += &read_module(&directory.join("lib.rs"), &directory);
         }
-        Ok(Tutor { root, lessons, sources })
+        let first = fs::read_to_string(root.join(lesson::FIRST)).unwrap_or_default();
+        let first = lessons.iter().position(|lesson| lesson.name == first).unwrap_or_default();
+        Ok(Tutor { root, lessons, first, sources })
+    }
+
+    /// Returns the lessons in the order in which the student takes them. The second track has no solutions, so the stages
+    /// that the student has skipped come last.
+    fn ahead(&self) -> impl Iterator<Item = &Lesson> + Clone {
+        let (skipped, chosen) = self.lessons.split_at(self.first);
+        chosen.iter().chain(skipped)
     }
 
     /// Runs the tests of all lessons whose names begin with `prefix`, until one is incomplete. Shows one failure in

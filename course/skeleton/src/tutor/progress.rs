@@ -75,7 +75,6 @@ impl Tutor {
         self.warn_of_dependencies();
         let options = quiet_options()?;
         let is_json = number("JSON", 0)? != 0;
-        let mut next = None;
         let mut do_earlier_pass = true;
         let mut rows = Vec::new();
         for lesson in &self.lessons {
@@ -85,7 +84,6 @@ impl Tutor {
             }
             let row = self.row(lesson, &options, do_earlier_pass);
             if row.state != State::Passes {
-                next.get_or_insert(&lesson.name);
                 // No later lesson needs an extra one.
                 do_earlier_pass &= lesson.is_extra;
             }
@@ -94,6 +92,9 @@ impl Tutor {
             }
             rows.push(row);
         }
+        let is_open =
+            |name: &&String| rows.iter().any(|it| it.lesson == **name && it.state != State::Passes);
+        let next = self.ahead().map(|lesson| &lesson.name).find(is_open);
         if is_json {
             let Options { seed, seeds, .. } = options;
             let report = Report { seed, seeds, next: next.cloned(), lessons: rows };

@@ -53,7 +53,7 @@ impl Outcome {
     pub(super) fn history_length(&self) -> Option<u64> {
         let mut lines = self.output.lines();
         let line = lines.find_map(|line| line.strip_prefix("The shortest history found has "))?;
-        let (before, _) = line.split_once(" events").or_else(|| line.split_once(" steps"))?;
+        let (before, _) = line.split_once(" event").or_else(|| line.split_once(" steps"))?;
         before.rsplit(' ').next()?.parse().ok()
     }
 

@@ -51,6 +51,7 @@ enum What {
     Peer { region: u64, store: u64, terms: Vec<u64> },
     Disk { region: u64, store: u64, first: u64, terms: Vec<u64> },
     Key(String),
+    Lane { name: String, look: String },
 }
 
 #[derive(Debug)]
@@ -71,6 +72,7 @@ impl fmt::Display for Event {
             What::Peer { region, store, .. } => write!(f, "store {store}, region {region}: ")?,
             What::Disk { region, store, .. } => write!(f, "disk {store}, region {region}: ")?,
             What::Key(ref key) => write!(f, "key {key}: ")?,
+            What::Lane { ref name, .. } => write!(f, "{name}: ")?,
         }
         f.write_str(&self.text)
     }
@@ -91,6 +93,10 @@ pub struct Recording {
     peers: BTreeMap<(u64, u64), (String, Vec<u64>)>,
     /// The text of the disk for each store and region.
     disks: BTreeMap<(u64, u64), String>,
+    /// The last text of each row that [`Recording::key`] draws.
+    keys: BTreeMap<String, String>,
+    /// The look and the label of each lane that [`Recording::lane`] draws.
+    lanes: BTreeMap<String, (String, String)>,
     keeps_long_logs: bool,
     /// The page of the test that owns this recording.
     test_page: Option<test::TestPage>,
@@ -168,9 +174,19 @@ impl Recording {
         (last.saturating_sub(count) + 1..=last).rev().map_while(term).collect()
     }
 
-    /// Records the versions and the lock that a key has now.
+    /// Records how a lane looks from now on, if that has changed. `look` is a class of the style sheet.
+    pub fn lane(&mut self, name: String, look: String, label: String) {
+        let known = (look.clone(), label.clone());
+        if self.lanes.insert(name.clone(), known.clone()) != Some(known) {
+            self.push(What::Lane { name, look }, label);
+        }
+    }
+
+    /// Records a row of the table of a page without peers, such as the versions and the lock that a key has now, if it has changed.
     pub fn key(&mut self, key: &str, records: String) {
-        self.push(What::Key(key.to_owned()), records);
+        if self.keys.insert(key.to_owned(), records.clone()).as_ref() != Some(&records) {
+            self.push(What::Key(key.to_owned()), records);
+        }
     }
 
     /// Records that a store has peers only of these regions.

@@ -7,6 +7,9 @@ import { messagePicture } from "./messages.js";
 /** The number of events in the list. */
 const EVENTS_SHOWN = 30;
 
+/** A longer row of the table is not repeated in the list of events. */
+const ROW_CHARS_MAX = 200;
+
 /** Maximum number of messages to draw. */
 const MESSAGES_SHOWN = 64;
 
@@ -43,6 +46,7 @@ function upTo(events, step) {
 function parse([at, text, kind, region, store, more, firstSaved], step) {
   const event = { at, text, kind, region: region ?? undefined, store, step };
   if (kind === "save") return { ...event, first: firstSaved, last: firstSaved + more.length - 1, terms: more };
+  if (kind === "lane") return { ...event, look: more };
   if (kind !== "peer") return { ...event, to: more };
   const [, role = text, ...numbers] = STATUS.exec(text) ?? [];
   const [term, first, last, committed, applied] = numbers.map(Number);
@@ -51,7 +55,7 @@ function parse([at, text, kind, region, store, more, firstSaved], step) {
 
 /** Groups the events of a region for the diagrams. */
 function regionOf(all, id) {
-  const events = all.filter((event) => event.region === undefined || event.region === id);
+  const events = all.filter(({ kind, region }) => kind !== "lane" && (region === undefined || region === id));
   const peers = Map.groupBy(events.filter(({ kind }) => kind === "peer"), ({ store }) => store);
   const stores = [...peers].sort(([a], [b]) => a - b).map(([store, states]) => {
     const isNew = ({ role, term }, index) => role !== states[index - 1]?.role || term !== states[index - 1].term;
@@ -65,6 +69,7 @@ function regionOf(all, id) {
     messages: events.filter(({ to }) => to !== undefined),
     faults: events.filter(({ kind }) => kind === "fault" || kind === "violation"),
     keys: [...Map.groupBy(events.filter(({ kind }) => kind === "key"), ({ store }) => store).values()],
+    lanes: [...Map.groupBy(all.filter(({ kind }) => kind === "lane"), ({ store }) => store)],
     changes: stores.flatMap(({ changes }) => changes).sort((a, b) => a.step - b.step),
   };
 }
@@ -110,14 +115,17 @@ function lanesOf(region, noun, last, go) {
     });
     return lane(`${noun} ${store}`, parts);
   });
-  return [...stores, ...lane("faults", region.faults.map(({ kind, step, text }) => part(kind, step, step, text)))];
+  const others = region.lanes.flatMap(([name, looks]) => {
+    return lane(name, looks.map(({ look, text, step }, index) => part(look, index === 0 ? 0 : step, looks[index + 1]?.step ?? last, text, text)));
+  });
+  return [...stores, ...others, ...lane("faults", region.faults.map(({ kind, step, text }) => part(kind, step, step, text)))];
 }
 
 /** Formats an event as text. */
 function wordsOf({ kind, text, store, to }, noun) {
   if (kind === "peer") return `${noun} ${store} is now: ${text}`;
   if (kind === "save") return `${noun} ${store} saves: ${text}`;
-  if (kind === "key") return `${store} is now: ${text.replaceAll("\n", "; ")}`;
+  if (kind === "key") return text.length > ROW_CHARS_MAX ? `${store} changes` : `${store} is now: ${text.replaceAll("\n", "; ")}`;
   if (to === undefined) return text;
   return `${kind === "lost" ? "lost: " : ""}${store} → ${to} ${text.replace(/^\d+ -> \d+ /, "")}`;
 }
@@ -172,7 +180,7 @@ function show() {
   const happened = card("Events", "the latest first", events);
   happened.firstElementChild.append(element("label", { class: "check" }, withWork, "ticks and threads"));
   const table = element("table", { class: "statuses" }, statuses);
-  const cards = ids.length > 0 ? [logs.whole, messages.whole, card("Peers", "a leader also shows its followers", table)] : [card("Keys", "", table)];
+  const cards = ids.length > 0 ? [logs.whole, messages.whole, card("Peers", "a leader also shows its followers", table)] : [card(`${run.noun[0].toUpperCase()}${run.noun.slice(1)}s`, "", table)];
   const columns = element("div", { class: "columns" }, element("div", {}, ...cards), happened);
 
   function go(to) {

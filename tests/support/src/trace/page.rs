@@ -80,6 +80,7 @@ pub(super) fn row(event: &Event) -> String {
             format!("\"save\",{region},{store},{terms:?},{first}")
         }
         What::Key(key) => format!("\"key\",null,{}", quoted(key)),
+        What::Lane { name, look } => format!("\"lane\",null,{},{}", quoted(name), quoted(look)),
     };
     format!("[{},{},{rest}]\n", event.at.as_micros(), quoted(&event.text))
 }
