@@ -365,9 +365,10 @@ impl<'a, S: Service, N: Node + 'static> Cluster<'a, S, N> {
     /// Waits until the members hold all shards in equal parts.
     #[track_caller]
     pub fn settle(&mut self) {
-        self.expect_soon("The members end with equal numbers of shards, give or take one", |it| {
-            it.system.members.imbalance(&it.system.holdings())
-        });
+        self.expect_soon(
+            "All moves end, and leave the members with equal numbers of shards, give or take one",
+            |it| it.system.members.imbalance(&it.system.holdings()),
+        );
     }
 
     /// Ends all faults, and expects the service to work, although the groups that have left are switched off.

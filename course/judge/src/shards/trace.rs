@@ -64,8 +64,8 @@ impl<S: Service, N: Node + 'static> System<S, N> {
                 (Kind::Fault, format!("all replicas of group {id} stop"))
             }
             Event::Crash(id) => (Kind::Fault, format!("{} crashes for good", name(id))),
-            Event::Stall(id) => (Kind::Work, format!("group {id} stops committing")),
-            Event::Commit(id) => (Kind::Work, format!("group {id} commits again")),
+            Event::Stall(id) => (Kind::Work, format!("the next commit of group {id} takes time")),
+            Event::Commit(id) => (Kind::Work, format!("group {id} commits")),
             Event::Elect(id, _) => (Kind::Fault, format!("another replica leads group {id}")),
             Event::Compact(id) => (Kind::Note, format!("group {id} makes a snapshot")),
         };
