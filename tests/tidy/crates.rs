@@ -77,6 +77,7 @@ const ON_TOP: &[&str] = &[
     "judge",
     "my-kv",
     "my-raft",
+    "my-shards",
     "scenarios",
     "settings",
     "sim",

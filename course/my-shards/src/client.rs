@@ -62,7 +62,7 @@ impl<P: Protocol> Client<P> {
             }
             Some(Work::Transaction(driver)) => match driver.request() {
                 Request::Shard(shard, message) => {
-                    io.send(self.routes.group(shard), Message::Shard(shard, message))
+                    io.send(self.routes.group(shard), Message::Shard(shard, message));
                 }
                 Request::Timestamp => self.timestamp_tag = Some(io.request_timestamp()),
             },
@@ -141,7 +141,7 @@ impl<P: Protocol> judge::shards::Client<Sharded<P>> for Client<P> {
                 io.return_value(value);
             }
             Input::Message { message: Message::Client(response), .. } => {
-                self.on_response(io, response)
+                self.on_response(io, response);
             }
             Input::Message { message: Message::WrongGroup, .. } => _ = io.read_metadata(),
             // It is the response to an earlier operation.

@@ -125,12 +125,23 @@ impl Controller {
             Message::Frozen { shard, epoch, data: None } | Message::Deleted { shard, epoch }
                 if epoch == metadata.epoch =>
             {
-                if self.moved.insert(shard) && self.moved.len() == metadata.moves.len() {
+                let is_new = self.moved.insert(shard);
+                if is_new && self.moved.len() == metadata.moves.len() {
                     self.drive_moves(io);
                 }
             }
             // It belongs to an earlier plan.
-            _ => {}
+            Message::Frozen { .. } | Message::Installed { .. } | Message::Deleted { .. } => {}
+            Message::Execute { .. }
+            | Message::Executed { .. }
+            | Message::Shard(..)
+            | Message::Client(_)
+            | Message::WrongGroup
+            | Message::Freeze { .. }
+            | Message::Install { .. }
+            | Message::Delete { .. } => {
+                unreachable!("a controller gets only the responses of moves")
+            }
         }
     }
 }
@@ -156,7 +167,7 @@ impl<P: Protocol> judge::shards::Controller<Sharded<P>> for Controller {
             }
             Input::Message { message, .. } => self.on_response(io, message),
             Input::Metadata { tag, version, metadata } => {
-                self.on_metadata(io, tag, version, metadata)
+                self.on_metadata(io, tag, version, metadata);
             }
             Input::Timestamp { .. } => {}
         }

@@ -43,7 +43,7 @@ impl<P: Protocol> Sharded<P> {
             match to {
                 To::Requester(group, shard) => io.send(group, Message::Shard(shard, message)),
                 To::Holder(shard) => {
-                    io.send(self.routes.group(shard), Message::Shard(shard, message))
+                    io.send(self.routes.group(shard), Message::Shard(shard, message));
                 }
                 To::Client(client) => io.send(client, Message::Client(message)),
             }

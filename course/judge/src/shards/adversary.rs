@@ -158,7 +158,7 @@ impl<'a, S: Service, N: Node + 'static> Adversary<'a, S, N> {
 
     fn disturb(&mut self) {
         if self.strikes(self.odds.slowness) {
-            self.slow = Some(self.any_machine()).filter(|_| self.rng.chance(3, 4));
+            self.slow = self.rng.chance(3, 4).then(|| self.any_machine());
         }
         if self.strikes(self.odds.timeout) {
             self.wake();

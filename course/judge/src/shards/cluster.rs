@@ -389,9 +389,9 @@ impl<'a, S: Service, N: Node + 'static> Cluster<'a, S, N> {
     fn switch_groups(&mut self) {
         for group in self.groups() {
             if self.system.members.is_outside(group) {
-                self.crash(group)
+                self.crash(group);
             } else {
-                self.start(group)
+                self.start(group);
             }
         }
     }

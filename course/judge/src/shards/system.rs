@@ -374,7 +374,7 @@ impl<S: Service, N: Node + 'static> System<S, N> {
             group.propose(command);
         }
         for result in returns {
-            self.finish(id, result);
+            self.finish(id, &result);
         }
         has_effect
     }
@@ -394,8 +394,8 @@ impl<S: Service, N: Node + 'static> System<S, N> {
         );
     }
 
-    fn finish(&mut self, id: Id, result: Return) {
-        match result {
+    fn finish(&mut self, id: Id, result: &Return) {
+        match *result {
             Return::Value(value) if self.operations.pending(id).is_some() => {
                 self.record_return(id, || format!("returns {value}"));
                 enforce(self.operations.end(id, value));

@@ -122,7 +122,7 @@ impl<S: Service, N: Node + 'static> System<S, N> {
         let Some(trace) = &mut self.trace else { return };
         match self.groups.get(&id) {
             Some(group) => {
-                trace.recording.key(&name(id), format!("{:?}", group.witness.snapshot()))
+                trace.recording.key(&name(id), format!("{:?}", group.witness.snapshot()));
             }
             None => trace.recording.key("registry", format!("{:?}", self.registry.metadata)),
         }

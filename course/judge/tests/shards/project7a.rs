@@ -324,6 +324,24 @@ fn old_messages_arrive_again() {
         }
         cluster.recover();
     });
+    // A shard leaves the same group for the second time, and what that group has just sent is lost.
+    Judge::at_each_step(2, 2, |cluster, step| {
+        let controller = cluster.controller();
+        for change in [Leave(1), Join(1)] {
+            cluster.start(1);
+            cluster.change(controller, change);
+            cluster.finish();
+            work(cluster);
+        }
+        let sent = cluster.sent();
+        cluster.change(controller, Leave(1));
+        cluster.deliver(step);
+        cluster.cut_off(controller);
+        cluster.cut_off(2);
+        cluster.redeliver(0..sent);
+        cluster.run_for(2);
+        cluster.recover();
+    });
 }
 
 /// A move goes on if at any of its steps the leaders change, the groups restart from snapshots, or all messages are lost.
