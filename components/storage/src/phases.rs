@@ -55,6 +55,15 @@ impl RequestPhase {
     }
 }
 
+/// Counts records that a scan of the running request has passed without returning them.
+pub(crate) fn count_skipped(versions: u64) {
+    if versions > 0
+        && let Some(stopwatch) = RUNNING.get()
+    {
+        RUNNING.set(Some(Stopwatch { skipped: stopwatch.skipped + versions, ..stopwatch }));
+    }
+}
+
 thread_local! {
     static RUNNING: Cell<Option<Stopwatch>> = const { Cell::new(None) };
 }
@@ -66,13 +75,19 @@ pub struct Stopwatch {
     phase: RequestPhase,
     /// The time up to which `spent` is complete.
     counted_until: Instant,
+    skipped: u64,
 }
 
 impl Stopwatch {
     /// Returns the stopwatch of a request that begins now.
     pub fn start() -> Self {
         let spent = Default::default();
-        Stopwatch { spent, phase: RequestPhase::Admission, counted_until: SystemClock.now() }
+        Stopwatch {
+            spent,
+            phase: RequestPhase::Admission,
+            counted_until: SystemClock.now(),
+            skipped: 0,
+        }
     }
 
     /// Calls a function that polls the request.
@@ -93,6 +108,12 @@ impl Stopwatch {
     /// Returns the time of a phase, up to the last lap.
     pub fn spent(&self, phase: RequestPhase) -> Duration {
         self.spent[phase as usize]
+    }
+
+    /// Returns about how many old versions and deleted keys the scans of the request have skipped. They explain a slow
+    /// read that returns little.
+    pub fn skipped_versions(&self) -> u64 {
+        self.skipped
     }
 
     /// Returns the time of all phases, up to the last lap.

@@ -80,3 +80,18 @@ async fn a_huge_scan_is_named() {
     assert_eq!(page.pairs.len(), KEYS);
     await_lines(&mut cluster, 1, &["call: raw_scan", "mostly: read"]).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_scan_over_deleted_keys_counts_them() {
+    const KEYS: usize = 20_000;
+    let (mut cluster, client) = start("slow-threshold=1ms").await;
+    for (is_deleted, skipped) in [(false, 0), (true, 2 * KEYS)] {
+        let mut txn = client.begin().await.unwrap();
+        for key in (0..KEYS).map(|number| format!("job/{number}")) {
+            if is_deleted { txn.delete(key) } else { txn.put(key, SECRET) }.unwrap();
+        }
+        txn.commit().await.unwrap().settled().await;
+        client.begin().await.unwrap().scan("job/".."job0").await.unwrap();
+        await_lines(&mut cluster, 1, &["scan", &format!("skipped_versions: {skipped},")]).await;
+    }
+}

@@ -80,6 +80,7 @@ impl Drop for Timed<'_> {
             "canceled" => !self.is_finished,
             "elapsed" => format_args!("{}ms", self.elapsed().as_millis()),
             "mostly" => longest.map(RequestPhase::name),
+            "skipped_versions" => self.stopwatch.skipped_versions(),
             Phases(self.stopwatch));
     }
 }

@@ -26,6 +26,7 @@ use crate::budget::Budget;
 use crate::error::Result;
 use crate::limits::Limits;
 use crate::lock_table::{LockChange, LockTable, StagedLocks};
+use crate::phases::{Stopwatch, count_skipped};
 
 /// A read that may block its thread. It is pending only to yield, so it can be polled again immediately.
 pub type DiskRead = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -123,11 +124,19 @@ impl ReadExecutor {
         let slot = Arc::clone(&done);
         let read = async move {
             let source = Source { reader: &reader, safe_point };
-            let result = executor.attempt(&request, source, &*budget).await;
-            *slot.lock() = Some((request, result));
+            // The stopwatch of the request is on another thread.
+            let mut stopwatch = Stopwatch::start();
+            let result = {
+                let mut attempt = pin!(executor.attempt(&request, source, &*budget));
+                poll_fn(|context| stopwatch.run(|| attempt.as_mut().poll(context))).await
+            };
+            *slot.lock() = Some((request, result, stopwatch.skipped_versions()));
         };
         pool.run(Box::pin(read), R::KIND).await?;
-        Ok(done.lock().take().expect("the pool has run the read to its end"))
+        let (request, result, skipped) =
+            done.lock().take().expect("the pool has run the read to its end");
+        count_skipped(skipped);
+        Ok((request, result))
     }
 }
 

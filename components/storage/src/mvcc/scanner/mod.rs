@@ -39,6 +39,7 @@ use proto::Timestamp;
 use super::key::{decode_user_key, encode_bound};
 use crate::backend::Reader;
 use crate::error::{Locked, Result};
+use crate::phases::count_skipped;
 
 use chunk::{Chunk, Next, RowBounds, Rows};
 use values::{Values, Wanted};
@@ -307,6 +308,8 @@ impl<'a> Scanner<'a> {
             && !self.is_finished
         {
             self.decide(self.value_batch_size().min(self.chunk_rows - rows.len()))?;
+            // Each row takes one step too.
+            count_skipped(self.writes.pace.steps().saturating_sub(self.wanted.len() as u64));
             let (records, far_apart) = self.writes.pace.take();
             self.records_since_yield += records;
             if self.keys_only {

@@ -62,6 +62,11 @@ impl Pace {
         }
     }
 
+    /// Returns the number of records that were passed since the last [`take`](Self::take).
+    pub(super) fn steps(&self) -> u64 {
+        self.records
+    }
+
     /// Returns the work since the last call in records, and whether the keys had many records.
     pub(super) fn take(&mut self) -> (u64, bool) {
         let records = std::mem::take(&mut self.records);
