@@ -168,6 +168,7 @@ chaos: packages ## random faults under load; SECONDS=300 SEED=n ONLY=Pause RELEA
 	@scripts/system-packages gdb:gdb strace:strace $(if $(filter 0,$(shell id -u)),nft:nftables)
 	CHAOS_SECONDS=$(or $(SECONDS),300) $(TEST_IN_PROFILE) --test chaos -- --nocapture --test-threads 1 \
 		$(if $(ONLY),--skip removal::)
+	$(if $(ONLY),,SEEDS=$$((2 + $(or $(SECONDS),300) / 100)) $(TEST_IN_PROFILE) --test model revert_many_keys)
 	@$(if $(ONLY),,$(AGAIN) test SUITE=matrix CELLS=$$((2 + $(or $(SECONDS),300) / 100)))
 mutants: packages ## shows that the tests can fail; ONLY=word
 	scripts/mutants $(ONLY)

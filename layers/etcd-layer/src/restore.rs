@@ -1,7 +1,7 @@
 //! What a restore or an import does with the keys of the layer. They all get new revisions.
 
 use bytes::Bytes;
-use tinykv_client::{Client, RESERVED_PREFIX, Result, Timestamp, Transaction};
+use tinykv_client::{Client, KeyRange, RESERVED_PREFIX, Result, Timestamp, Transaction};
 
 use crate::keys;
 use crate::revision::raise_floor;
@@ -35,6 +35,11 @@ fn has_lease(key: &Bytes, record: &Bytes) -> bool {
 /// Returns etcd's key if a pair is dropped because it has a lease.
 pub fn dropped(key: &Bytes, value: &Bytes) -> Option<Bytes> {
     has_lease(key, value).then(|| keys::key_of_record(key))
+}
+
+/// Returns where the layer keeps those of etcd's keys that have a prefix.
+pub fn records_with_prefix(prefix: &[u8]) -> KeyRange {
+    KeyRange::prefix(keys::record(prefix))
 }
 
 /// Writes any key of a backup, or deletes it if it has no value. The transaction must be able to write reserved keys.

@@ -16,6 +16,30 @@ use proto::Timestamp;
 /// The name prefix of the service safe points for open transactions.
 pub const LEASE_PREFIX: &str = "transaction-";
 
+/// The name prefixes of the service safe points of `tinykv-ctl`.
+pub const BACKUP_PREFIX: &str = "backup-";
+/// See [`BACKUP_PREFIX`].
+pub const CHAIN_PREFIX: &str = "chain-";
+/// See [`BACKUP_PREFIX`].
+pub const EXPORT_PREFIX: &str = "export-";
+/// See [`BACKUP_PREFIX`].
+pub const REVERT_PREFIX: &str = "revert-";
+
+/// Says what a service safe point is for, as far as its name shows that.
+pub fn purpose(name: &str) -> &'static str {
+    let purposes = [
+        (BACKUP_PREFIX, "a backup"),
+        (CHAIN_PREFIX, "the next incremental backup"),
+        (EXPORT_PREFIX, "an export"),
+        (REVERT_PREFIX, "a revert"),
+        (LEASE_PREFIX, "a long transaction"),
+    ];
+    purposes
+        .into_iter()
+        .find(|(prefix, _)| name.starts_with(prefix))
+        .map_or("an application", |it| it.1)
+}
+
 /// How often the task checks the open transactions.
 const TICK: Duration = Duration::from_secs(1);
 

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use rpc::Cluster as _;
 use test_support::cluster::{Cluster, Settings};
 use test_support::wait::eventually;
-use tinykv_client::{Client, Timestamp};
+use tinykv_client::{Client, KeyRange, Timestamp};
 use tokio::task::JoinSet;
 
 use crate::gc::{collect_garbage, leases_ended};
@@ -81,15 +81,6 @@ async fn a_backup_is_a_snapshot_and_is_restored_into_a_new_cluster() {
 
     let rejected = restore_from(&client, &path, Options::default()).await.unwrap_err();
     assert!(rejected.to_string().contains("the cluster contains data"), "{rejected}");
-    let mut txn = client.begin().await.unwrap();
-    txn.put("k0007", "changed").unwrap();
-    txn.put("other", "stays").unwrap();
-    txn.commit().await.unwrap();
-    let over = Options { into_existing: true, ..Options::default() };
-    restore_from(&client, &path, over).await.unwrap();
-    let (other, rest) =
-        read(&client).await.split_last().map(|(a, b)| (a.clone(), b.to_vec())).unwrap();
-    assert!(rest == pairs && other == ("other".into(), "stays".into()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -179,7 +170,7 @@ async fn an_interrupted_restore_continues_and_blocks_all_others() {
     // Another new cluster gets the rest without the corrupt file.
     std::fs::write(&second, &corrupt).unwrap();
     let (_new, client) = start().await;
-    let skip = Options { skip_corrupt: true, ..Options::default() };
+    let skip = Options { skip_corrupt: true };
     let restored = restore_from(&client, &path, skip).await.unwrap();
     let missing: Vec<&DataFile> = restored.missing.iter().map(|corrupt| &corrupt.file).collect();
     assert_eq!(missing, [&manifest.files[1]]);
@@ -316,8 +307,8 @@ async fn export_is_a_snapshot_or_fails() {
         let exporter = client.clone();
         let mut running = JoinSet::new();
         running.spawn(async move {
-            let all = (Bytes::new(), Bytes::new());
-            backup::export(&exporter, None, all, &mut out, &mut |_| ()).await
+            let all = KeyRange::from(..);
+            backup::export(&exporter, None, None, all, &mut out, &mut |_| ()).await
         });
         tokio::task::block_in_place(|| first_write.recv()).unwrap();
         let mut txn = client.begin().await.unwrap();

@@ -81,8 +81,8 @@ fn data_is_saved_verified_and_restored() {
     for words in ["000001.data is corrupt: the block at byte 0", "the keys from a to b"] {
         assert!(error.contains(words), "{error}");
     }
-    let skip = "ctl restore monday --into-existing --skip-corrupt";
-    let (status, output, error) = run(new.address(), dir, skip);
+    assert_eq!(run(new.address(), dir, "ctl delete-range a c --yes").0, 0);
+    let (status, output, error) = run(new.address(), dir, "ctl restore monday --skip-corrupt");
     assert_eq!(status, 0, "{error}");
     assert!(
         output.contains("missing:\nfile                first  last  keys  reason\n"),
@@ -108,7 +108,10 @@ fn an_incremental_backup_contains_changes_and_keeps_old_versions() {
 
     let (status, _, progress) = run("ctl gc --keep 0s");
     assert_eq!(status, 0, "{progress}");
-    assert!(progress.contains(", kept there by the service safe point chain-"), "{progress}");
+    assert!(
+        progress.contains(", kept there by the next incremental backup (service safe point chain-"),
+        "{progress}"
+    );
     let holds = run("ctl safe-point list").1;
     let name = holds.split_whitespace().find(|word| word.starts_with("chain-")).unwrap();
     assert_eq!([(); 2].map(|()| run(&format!("ctl safe-point release {name}")).0), [0, 4]);

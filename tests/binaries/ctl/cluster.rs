@@ -60,8 +60,8 @@ fn keys(admin: &Admin) {
     assert_eq!(admin.json(&format!("txn get apple --at {before}"))["value"], "red");
     let table = admin.run("txn scan").success();
     assert_eq!(table, "key    value\napple  gold\nk\\x00  1\npear   green\n");
-    let hex = admin.json("txn get 6b00 --form hex");
-    assert_eq!((&hex["key"], &hex["value"]), (&"6b00".into(), &"31".into()));
+    assert_eq!(admin.run("txn get 6b00 --form hex").success(), "key    6b00\nvalue  31\n");
+    assert_eq!(admin.json("txn get 6b00 --form hex")["key"], "k\0", "JSON has one notation");
     admin.json("txn delete apple");
     let Finished { status, stderr: error, .. } = admin.run("txn get apple");
     assert_eq!((status, error.as_str()), (4, "tinykv-ctl: there is no key apple\n"));
@@ -221,8 +221,7 @@ fn man_pages_are_generated() {
     let Finished { status, stdout: output, stderr: error } =
         ctl(["--man-pages", dir.to_str().unwrap()]);
     assert_eq!((status, output.as_str(), error.as_str()), (0, "", ""));
-    for (page, text) in [("tinykv-ctl", "garbage collection"), ("tinykv-ctl-txn-get", "TIMESTAMP")]
-    {
+    for (page, text) in [("tinykv-ctl", "garbage collection"), ("tinykv-ctl-txn-get", "TIME")] {
         let page = std::fs::read_to_string(dir.join(format!("{page}.1"))).unwrap();
         assert!(page.contains(".SH NAME") && page.contains(text), "{page}");
     }

@@ -86,7 +86,7 @@ async fn both_kinds_of_keys_work_at_any_boundary() {
     for kind in ["raw", "txn"] {
         let scan = || ctl(&cluster, &format!("{kind} scan"));
         assert_eq!(scan().as_array().unwrap().len(), 4);
-        ctl(&cluster, &format!("{kind} delete-range m z"));
+        ctl(&cluster, &format!("{kind} delete-range m z --yes"));
         assert_eq!(scan(), json!(["a", "z"].map(|key| json!({"key": key, "value": kind}))));
     }
     assert!(client.delete_range("z".."a").await.is_err());

@@ -4,4 +4,5 @@ mod backup;
 mod cluster;
 mod kinds;
 mod peers;
+mod revert;
 mod roles;

@@ -55,7 +55,7 @@ impl Fixture<'_> {
     }
 
     async fn delete_range(&mut self, kind: &str, start: &str, end: &str) {
-        let line = format!("{kind} delete-range {start} {end}");
+        let line = format!("{kind} delete-range {start} {end} --yes");
         until("the delete of a range", async || {
             Ok(self.ctl(&line).finish().await.ok_or("failed")?)
         })
@@ -80,8 +80,7 @@ impl Fixture<'_> {
 
     /// Commits the primary key of a transaction, and leaves the other key locked.
     async fn abandon(&mut self, primary: &'static str, secondary: &'static str) {
-        let now = async || Ok(self.main.client.timestamp().await?.get());
-        let start_version = until("a timestamp", now).await;
+        let start_version = self.main.now().await;
         let value = format!("v{}", self.timestamps.len());
         for name in [primary, secondary] {
             until("a prewrite", async || {
@@ -101,7 +100,7 @@ impl Fixture<'_> {
             })
             .await;
         }
-        let commit_version = until("a timestamp", now).await;
+        let commit_version = self.main.now().await;
         until("a commit", async || {
             let (mut store, context) = self.leader_of(primary).await?;
             let keys = vec![Bytes::from(primary)];
@@ -112,10 +111,8 @@ impl Fixture<'_> {
         self.history
             .note(&format!("committed at {commit_version}: {primary}; locked: {secondary}"));
         self.history.count("a client dies after its commit point", true);
-        self.timestamps.push(commit_version);
-        for name in [primary, secondary] {
-            self.model.write(Key::Txn(name.into()), commit_version, Some(value.clone()));
-        }
+        let write = |name: &str| (Key::Txn(name.into()), Some(value.clone()));
+        self.record(commit_version, [primary, secondary].map(write));
     }
 
     async fn leader_of(&self, name: &str) -> Attempt<(TinyKvClient<Channel>, Option<Context>)> {

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
+use util::Rng;
 
 use crate::ctl::Ctl;
 use crate::fixture::Fixture;
@@ -83,6 +84,14 @@ impl Backups {
         self.complete.get(name).is_some_and(|backup| {
             !backup.is_damaged && backup.base.as_ref().is_none_or(|base| self.is_intact(base))
         })
+    }
+
+    /// Returns the name and the keys of a backup, and whether it is intact.
+    pub(crate) fn pick(&self, rng: &mut Rng) -> Option<(String, Pairs, bool)> {
+        let name = rng.pick(&self.existing())?.clone();
+        let content = self.complete[&name].content.clone();
+        let is_intact = self.is_intact(&name);
+        Some((name, content, is_intact))
     }
 
     fn files(&self) -> usize {
@@ -275,22 +284,23 @@ impl Fixture<'_> {
 
     /// Returns the keys that a restore gives, if it succeeds. With `is_killed`, a first attempt is interrupted.
     async fn restore(&self, name: &str, is_killed: bool) -> Option<Pairs> {
-        let start = |options: &str| {
-            let line = format!("restore backups/{name} {options}");
+        let line = format!("restore backups/{name}");
+        let start = || {
             Ctl::start(self.spare.cluster.address(), self.main.cluster.home(), &line, self.history)
         };
-        let mut command = start("");
+        let mut command = start();
         if is_killed {
             command.wait_for(async || !self.spare.read().await.is_empty()).await;
             self.history.count("restore: killed", command.kill().await.is_none());
-            // The first attempt may have written everything.
-            command = start("--into-existing");
+            command = start();
         }
-        let output = command.finish().await;
+        let has_succeeded = command.finish().await.is_some();
         let found = self.spare.read().await;
-        assert!(output.is_some() || found.is_empty(), "a rejected restore has written {found:?}");
+        // If the first attempt has finished, the second one is rejected. The caller then compares the keys all the same.
+        let is_restored = has_succeeded || (is_killed && !found.is_empty());
+        assert!(is_restored || found.is_empty(), "a rejected restore has written {found:?}");
         let deletes: Vec<_> = found.keys().map(|key| (key.clone(), None)).collect();
         self.spare.write(&deletes).await;
-        output.map(|_| found)
+        is_restored.then_some(found)
     }
 }

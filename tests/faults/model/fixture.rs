@@ -48,7 +48,11 @@ pub(crate) struct Testbed {
 
 impl Testbed {
     async fn start(stores: usize) -> Self {
-        let scheduler = [&ENGINE[..], &SCHEDULER[..]].concat();
+        Self::start_with(stores, &SCHEDULER).await
+    }
+
+    pub(crate) async fn start_with(stores: usize, scheduler: &[&'static str]) -> Self {
+        let scheduler = [&ENGINE[..], scheduler].concat();
         let store = [&ENGINE[..], &STORE[..]].concat();
         let settings = Settings { scheduler, store, is_one_of_many: true, ..Settings::default() };
         let cluster = Cluster::start(stores, &settings);
@@ -57,6 +61,10 @@ impl Testbed {
         let connect = async || Ok(Client::connect_with(cluster.address(), config.clone()).await?);
         let client = until("the scheduler", connect).await;
         Testbed { cluster, client }
+    }
+
+    pub(crate) async fn now(&self) -> u64 {
+        until("a timestamp", async || Ok(self.client.timestamp().await?.get())).await
     }
 
     /// Reads all keys. This also resolves all locks.
@@ -110,10 +118,14 @@ pub(crate) struct Fixture<'a> {
     pub(crate) backups: Backups,
     /// The timestamps of all writes.
     pub(crate) timestamps: Vec<u64>,
+    /// The keys as they were at each of these timestamps. Unlike the model, this forgets nothing in a range delete or a recovery.
+    pub(crate) states: BTreeMap<u64, Pairs>,
     /// The highest safe point that `gc` was asked for.
     pub(crate) safe_point: u64,
     /// The timestamp of the last write before a transactional range delete, which removes history.
     pub(crate) before_range_delete: u64,
+    /// The timestamp of the last write before a recovery, which may remove history too.
+    pub(crate) before_recovery: u64,
     /// Only half of the runs merge regions and delete ranges, because these steps keep chains of backups short.
     pub(crate) is_aging: bool,
     /// The regions that were merged into others.
@@ -134,8 +146,10 @@ impl<'a> Fixture<'a> {
             stores: BTreeMap::new(),
             regions: Vec::new(),
             timestamps: Vec::new(),
+            states: BTreeMap::new(),
             safe_point: 0,
             before_range_delete: 0,
+            before_recovery: 0,
             is_aging: seed.is_multiple_of(2),
             merged: Vec::new(),
         };
@@ -168,10 +182,20 @@ impl<'a> Fixture<'a> {
         let changes: Vec<_> = keys.into_iter().map(change).collect();
         let timestamp = self.main.write(&changes).await;
         self.history.note(&format!("written at {timestamp}: {changes:?}"));
-        self.timestamps.push(timestamp);
+        self.record(timestamp, changes);
+    }
+
+    /// Tells the model of writes that the cluster has executed.
+    pub(crate) fn record(
+        &mut self,
+        timestamp: u64,
+        changes: impl IntoIterator<Item = (Key, Option<String>)>,
+    ) {
         for (key, value) in changes {
             self.model.write(key, timestamp, value);
         }
+        self.timestamps.push(timestamp);
+        self.states.insert(timestamp, self.model.present());
     }
 
     pub(crate) async fn compare(&self) {

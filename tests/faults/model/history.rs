@@ -30,11 +30,27 @@ pub(crate) const CASES: &[&str] = &[
     "backup: deletes others",
     "restore: killed",
     "restore: rejects corruption",
+    "revert: to a time",
+    "revert: to a backup",
+    "revert: rejects lost history",
+    "revert: rejects corruption",
     "recover: killed",
     "recover: a key is older",
     "recover: a key has no replica",
     "recover: an old replica surrounds a newer one",
     "recover: an entry is not committed",
+];
+
+/// The same for the runs that revert many keys.
+pub(crate) const REVERT_CASES: &[&str] = &[
+    "revert: to a time",
+    "revert: to a backup",
+    "revert: to an incremental backup",
+    "revert: killed half way",
+    "revert: skips a key",
+    "revert: during a split",
+    "revert: a store is killed",
+    "revert: undone",
 ];
 
 /// The lines for the report of a failure, and the cases that the run has reached.
@@ -55,7 +71,7 @@ impl History {
     }
 
     pub(crate) fn count(&self, case: &'static str, is_reached: bool) {
-        assert!(CASES.contains(&case), "add {case:?} to the cases");
+        assert!(CASES.contains(&case) || REVERT_CASES.contains(&case), "add {case:?} to the cases");
         if is_reached {
             self.cases.borrow_mut().insert(case);
         }

@@ -10,6 +10,8 @@
 //!   and each raw key in a state that the key had while the backup ran. After corruption, a restore may fail, but
 //!   never returns wrong data.
 //! - **Safe retention:** the last restorable backup is never deleted, nor the base of a restorable backup.
+//! - **Exact reverts:** a revert that reports success leaves the transactional keys of its prefix in the earlier state, except
+//!   those that were written meanwhile, and changes no other key. One that is rejected writes nothing.
 //! - **Exact recovery:** after `recover`, each key has the value that results from the whole log of its newest
 //!   surviving replica. No other command of an administrator changes a key, except that `delete-range` removes the
 //!   keys of its range and kind.
@@ -26,6 +28,7 @@ mod fixture;
 mod history;
 mod model;
 mod regions;
+mod reverts;
 mod stores;
 
 use std::collections::BTreeMap;
@@ -37,7 +40,7 @@ use sim::swarm::{listed, new_seed};
 
 use crate::backups::{Fault, Form};
 use crate::fixture::Fixture;
-use crate::history::{CASES, History};
+use crate::history::{CASES, History, REVERT_CASES};
 
 /// A run mostly waits for elections and heartbeats, so several runs share a core.
 const RUNS_PER_CORE: usize = 6;
@@ -50,24 +53,36 @@ const SEEDS_FOR_ALL_CASES: u64 = 100;
 
 #[test]
 fn listed_seeds_violate_no_property() {
-    run_all(listed(include_str!("seeds.txt")));
+    run_all(listed(include_str!("seeds.txt")), run);
 }
 
 #[test]
 fn new_seeds_violate_no_property() {
+    run_new_seeds(run, CASES);
+}
+
+#[test]
+fn new_seeds_revert_many_keys() {
+    run_new_seeds(reverts::run, REVERT_CASES);
+}
+
+fn run_new_seeds(run: impl AsyncFn(u64, &History) + Sync, cases: &[&str]) {
     let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
     let first = number("SEED").unwrap_or_else(new_seed);
     let count = number("SEEDS").unwrap_or(2);
-    let counts = run_all((first..first + count).collect());
+    let counts = run_all((first..first + count).collect(), run);
+    writeln!(std::io::stdout(), "{count} seeds from {first} on: {counts:#?}").unwrap();
     if count >= SEEDS_FOR_ALL_CASES {
-        writeln!(std::io::stdout(), "{count} seeds from {first} on: {counts:#?}").unwrap();
-        let missing: Vec<_> = CASES.iter().filter(|case| !counts.contains_key(**case)).collect();
+        let missing: Vec<_> = cases.iter().filter(|case| !counts.contains_key(**case)).collect();
         assert!(missing.is_empty(), "insufficient coverage: no run has reached {missing:?}");
     }
 }
 
 /// Runs seeds concurrently until one fails. Returns how many runs have reached each case.
-fn run_all(seeds: Vec<u64>) -> BTreeMap<&'static str, u64> {
+fn run_all(
+    seeds: Vec<u64>,
+    run: impl AsyncFn(u64, &History) + Sync,
+) -> BTreeMap<&'static str, u64> {
     let _turn = TURN.lock();
     let seeds = Mutex::new(seeds.into_iter());
     let counts = Mutex::new(BTreeMap::new());
@@ -124,6 +139,7 @@ async fn run(seed: u64, history: &History) {
         if fixture.rng.chance(1, 3) {
             fixture.backup(Form::Full, Fault::Kill).await;
         }
+        fixture.before_recovery = fixture.timestamps.last().copied().unwrap_or(0);
         fixture.lose_stores_and_recover().await;
         fixture.backup(Form::Resume, Fault::None).await;
         let form = fixture.choose(&[Form::Nightly, Form::Nightly, Form::Since]);
@@ -135,7 +151,7 @@ async fn run(seed: u64, history: &History) {
 
 async fn steps(fixture: &mut Fixture<'_>) {
     for _ in 0..fixture.rng.range(1..6) {
-        match fixture.rng.below(20) {
+        match fixture.rng.below(24) {
             0 | 1 => fixture.split().await,
             2 => fixture.add_peer().await,
             3 | 4 => fixture.remove_peer().await,
@@ -145,6 +161,7 @@ async fn steps(fixture: &mut Fixture<'_>) {
             9 | 10 => fixture.collect_garbage().await,
             11 => fixture.restore_any().await,
             12 | 13 => fixture.corrupt_backup().await,
+            14..18 => fixture.revert().await,
             _ => fixture.any_backup().await,
         }
         if fixture.is_aging {

@@ -79,13 +79,7 @@ pub(crate) fn find(location: &Location, base: &Base) -> Result<Link> {
     found.ok_or_else(|| {
         let reason = match expected {
             Ok(_) => "there is another backup in its place".to_owned(),
-            Err(Error::Rejected { what, .. }) => what,
-            Err(
-                error @ (Error::Cluster(_)
-                | Error::Lines { .. }
-                | Error::SnapshotLost(_)
-                | Error::Corrupt(_)),
-            ) => error.to_string(),
+            Err(error) => error.reason(),
         };
         let what = format!(
             "{location} contains only the changes since the backup {}, which is missing: {reason}",

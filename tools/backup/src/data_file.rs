@@ -9,9 +9,10 @@
 //! Numbers are little-endian. The length of the file, the number of its pairs and the checksum of the whole file are in
 //! the manifest. So a reader detects a truncated file, even if it ends between two blocks.
 //!
-//! A reader loads a whole file, verifies it, and returns keys and values that point into it, without copies.
+//! A reader verifies one block after the other, and returns keys and values that point into the block, without copies.
 
 use std::io;
+use std::ops::Range;
 
 use bytes::{Buf as _, Bytes};
 use crc32fast::Hasher;
@@ -119,9 +120,11 @@ fn length(bytes: &[u8]) -> io::Result<[u8; 4]> {
     Ok(length.to_le_bytes())
 }
 
-/// How a data file is corrupt.
+/// How a data file is corrupt, or why it cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Corruption {
+    #[error(transparent)]
+    Io(#[from] io::Error),
     #[error("it has {found} bytes, not {expected}")]
     Length { found: u64, expected: u64 },
     #[error("the block at byte {at} fails its checksum")]
@@ -130,40 +133,58 @@ pub(crate) enum Corruption {
     Checksum,
 }
 
-/// Verifies the content of a data file, and returns the pairs of each block.
-pub(crate) fn parse(content: Bytes, expected: &DataFile) -> Result<Vec<Vec<Pair>>, Corruption> {
-    if content.len() as u64 != expected.bytes {
-        return Err(Corruption::Length { found: content.len() as u64, expected: expected.bytes });
+/// Verifies a data file block by block.
+pub(crate) struct Parser {
+    /// Where the next block begins.
+    at: u64,
+    total: Hasher,
+    pairs: u64,
+}
+
+impl Parser {
+    /// Begins with a file of this length.
+    pub(crate) fn new(length: u64, expected: &DataFile) -> Result<Self, Corruption> {
+        if length != expected.bytes {
+            return Err(Corruption::Length { found: length, expected: expected.bytes });
+        }
+        Ok(Parser { at: 0, total: Hasher::new(), pairs: 0 })
     }
-    let mut rest = content;
-    let mut blocks = Vec::new();
-    let mut total = Hasher::new();
-    while !rest.is_empty() {
-        let at = expected.bytes - rest.len() as u64;
-        let corrupt = || Corruption::Block { at };
-        if rest.len() < HEAD_BYTES {
-            return Err(corrupt());
+
+    /// Returns the pairs of the next block, or `None` after the last one. Only then is the file known to be the expected one.
+    pub(crate) fn next(
+        &mut self,
+        expected: &DataFile,
+        read: impl Fn(Range<u64>) -> io::Result<Bytes>,
+    ) -> Result<Option<Vec<Pair>>, Corruption> {
+        let at = self.at;
+        if at == expected.bytes {
+            let is_expected =
+                self.total.clone().finalize() == expected.checksum && self.pairs == expected.pairs;
+            return if is_expected { Ok(None) } else { Err(Corruption::Checksum) };
         }
-        total.update(&rest[..HEAD_BYTES]);
-        let length = rest.get_u32_le() as usize;
-        let stored = rest.get_u32_le();
-        if length > rest.len() {
-            return Err(corrupt());
-        }
-        let block = rest.split_to(length);
+        let mut take = |length: u64| {
+            let part = self.at..self.at + length;
+            // A corrupt length must not lead beyond the file.
+            if length == 0 || part.end > expected.bytes {
+                return Err(Corruption::Block { at });
+            }
+            self.at = part.end;
+            Ok(read(part)?)
+        };
+        let head = take(HEAD_BYTES as u64)?;
+        let mut fields = &head[..];
+        let block = take(fields.get_u32_le().into())?;
         let mut checksum = Hasher::new();
         checksum.update(&block);
-        total.combine(&checksum);
-        if checksum.finalize() != stored {
-            return Err(corrupt());
+        self.total.update(&head);
+        self.total.combine(&checksum);
+        if checksum.finalize() != fields.get_u32_le() {
+            return Err(Corruption::Block { at });
         }
-        blocks.push(pairs(block).ok_or_else(corrupt)?);
+        let pairs = pairs(block).ok_or(Corruption::Block { at })?;
+        self.pairs += pairs.len() as u64;
+        Ok(Some(pairs))
     }
-    let count: u64 = blocks.iter().map(|pairs| pairs.len() as u64).sum();
-    if total.finalize() != expected.checksum || count != expected.pairs {
-        return Err(Corruption::Checksum);
-    }
-    Ok(blocks)
 }
 
 /// Returns the pairs of a block, or `None` if their lengths are inconsistent.

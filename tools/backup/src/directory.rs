@@ -7,11 +7,12 @@
 //! ```
 
 use std::io::{self, ErrorKind, Write as _};
+use std::ops::Range;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use bytes::Bytes;
 
-use crate::data_file::{Pair, Writer, parse};
+use crate::data_file::{Corruption, Pair, Parser, Writer};
 use crate::location::{Entry, Location};
 use crate::manifest::{Base, Checkpoint, DataFile, Manifest, Unreadable};
 use crate::{Corrupt, Error, Result};
@@ -245,6 +246,21 @@ pub(crate) fn base_of_incomplete(location: &Location) -> Option<Base> {
     Checkpoint::from_text(location.read(INCOMPLETE).ok()?)?.manifest.since
 }
 
+/// Returns the error for a directory without a manifest, which may be one that `--keep` has filled with backups.
+fn no_backup(location: &Location) -> Error {
+    let names = location.list().unwrap_or_default().into_iter().map(|entry| entry.name);
+    let inside = names.map(|name| location.join(name)).filter(|it| it.length(COMPLETE).is_ok());
+    let mut backups: Vec<_> = inside.map(|backup| backup.to_string()).collect();
+    backups.sort();
+    let Some(last) = backups.last() else {
+        let what = format!("{location} contains no backup");
+        return Error::rejected(what, location.advice(ErrorKind::NotFound));
+    };
+    let what =
+        format!("{location} is not a backup, but a directory with {} of them", backups.len());
+    Error::rejected(what, format!("name one, such as {last}"))
+}
+
 /// Reads the manifest of a complete backup.
 pub(crate) fn open(location: &Location) -> Result<Manifest> {
     let manifest = location.join(COMPLETE);
@@ -254,8 +270,7 @@ pub(crate) fn open(location: &Location) -> Result<Manifest> {
             if location.length(INCOMPLETE).is_ok() {
                 return Err(incomplete(location));
             }
-            let what = format!("{location} contains no backup");
-            return Err(Error::rejected(what, location.advice(ErrorKind::NotFound)));
+            return Err(no_backup(location));
         }
         Err(error) => return Err(manifest.error("read", &error)),
     };
@@ -274,23 +289,55 @@ pub(crate) fn open(location: &Location) -> Result<Manifest> {
 
 /// Reads and verifies a data file. Returns the pairs of each block.
 pub(crate) fn read(location: &Location, file: &DataFile) -> Result<Vec<Vec<Pair>>> {
-    let name = file.name();
-    let corrupt =
-        |reason| Box::new(Corrupt { backup: location.name(), file: file.clone(), reason }).into();
-    let failed = |error: io::Error| {
-        if location.is_corruption(error.kind()) {
-            corrupt(error.to_string())
-        } else {
-            location.join(&name).error("read", &error)
-        }
+    let read = || {
+        // Comparing the length first avoids reading a wrong file of any size into memory.
+        Parser::new(location.length(&file.name())?, file)?;
+        // One request for the whole file is much faster in S3 than two for each block.
+        let content = location.read(&file.name())?;
+        let mut parser = Parser::new(content.len() as u64, file)?;
+        let position = |at: u64| usize::try_from(at).expect("it is in the content");
+        let slice = |part: Range<u64>| Ok(content.slice(position(part.start)..position(part.end)));
+        std::iter::from_fn(|| parser.next(file, slice).transpose()).collect::<Result<Vec<_>, _>>()
     };
-    // Comparing the length first avoids reading a wrong file of any size into memory.
-    let length = location.length(&name).map_err(failed)?;
-    if length != file.bytes {
-        return Err(corrupt(format!("it has {length} bytes, not {}", file.bytes)));
+    read().map_err(|error| unreadable(location, file, &error))
+}
+
+/// Reads and verifies a data file with the memory of one block.
+pub(crate) struct Blocks {
+    location: Location,
+    file: DataFile,
+    /// It is created by the first read, which may block.
+    parser: Option<Parser>,
+}
+
+impl Blocks {
+    pub(crate) fn new(location: Location, file: DataFile) -> Self {
+        Blocks { location, file, parser: None }
     }
-    let content = location.read(&name).map_err(failed)?;
-    parse(content, file).map_err(|error| corrupt(error.to_string()))
+
+    /// Returns the pairs of the next block, or `None` after the last one.
+    pub(crate) fn next(&mut self) -> Result<Option<Vec<Pair>>> {
+        let Blocks { location, file, parser } = self;
+        let name = file.name();
+        let mut read = || {
+            let parser = match parser {
+                Some(parser) => parser,
+                None => parser.insert(Parser::new(location.length(&name)?, file)?),
+            };
+            parser.next(file, |part| location.read_part(&name, part))
+        };
+        read().map_err(|error| unreadable(location, file, &error))
+    }
+}
+
+fn unreadable(location: &Location, file: &DataFile, error: &Corruption) -> Error {
+    if let Corruption::Io(error) = error
+        && !location.is_corruption(error.kind())
+    {
+        return location.join(file.name()).error("read", error);
+    }
+    let reason = error.to_string();
+    Box::new(Corrupt { backup: location.name(), file: file.clone(), reason }).into()
 }
 
 /// Fails if a data file of a backup is missing or has another length.

@@ -2,6 +2,8 @@
 
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, ErrorKind, Write};
+use std::ops::Range;
+use std::os::unix::fs::FileExt as _;
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
@@ -37,6 +39,13 @@ impl Files for Disk {
 
     fn read(&self, file: &Path) -> io::Result<Bytes> {
         fs::read(file).map(Bytes::from)
+    }
+
+    fn read_part(&self, file: &Path, part: Range<u64>) -> io::Result<Bytes> {
+        let length = usize::try_from(part.end - part.start).map_err(io::Error::other)?;
+        let mut bytes = vec![0; length];
+        File::open(file)?.read_exact_at(&mut bytes, part.start)?;
+        Ok(bytes.into())
     }
 
     fn create(&self, file: &Path) -> io::Result<Box<dyn NewFile>> {

@@ -60,4 +60,9 @@ impl Error {
     pub(crate) fn rejected(what: impl Into<String>, advice: impl Into<String>) -> Self {
         Error::Rejected { what: what.into(), advice: advice.into() }
     }
+
+    /// Returns what has happened, without the advice.
+    pub(crate) fn reason(self) -> String {
+        if let Error::Rejected { what, .. } = self { what } else { self.to_string() }
+    }
 }

@@ -5,10 +5,10 @@
 
 use std::io::{self, ErrorKind, Write};
 
-use bytes::Bytes;
-use tinykv_client::Client;
+use tinykv_client::{Client, KeyRange, Timestamp};
 
 use crate::cluster::Source;
+use crate::history::{History, check_timestamp};
 use crate::pages::{PAGE_BYTES, Pages, explain};
 use crate::service_safe_point::{LEASE, ServiceSafePoint};
 use crate::{Error, Kind, Progress, Report, Result, line, marker};
@@ -16,30 +16,41 @@ use crate::{Error, Kind, Progress, Report, Result, line, marker};
 /// Progress is reported after this many pages.
 const PROGRESS_EVERY: u64 = 16;
 
-/// Writes all keys from the first one of `range` up to, but not including, the second one. Returns their number.
+const USE_A_BACKUP: &str =
+    "choose a later time, or restore a backup into a scratch cluster, and export from there";
+
+/// Writes all keys of a range. Returns their number.
 ///
 /// Without `only`, the raw keys follow the transactional ones.
 /// Raw keys have no versions: each one is written as it was at some moment during the export.
+///
+/// With `at`, the keys are those of that timestamp. No page is written unless the stores still have its whole history.
 pub async fn export(
     client: &Client,
     only: Option<Kind>,
-    range: (Bytes, Bytes),
+    at: Option<Timestamp>,
+    range: KeyRange,
     out: &mut (dyn Write + Send),
     progress: Progress<'_>,
 ) -> Result<u64> {
-    let timestamp = client.timestamp().await?;
-    let service_safe_point = ServiceSafePoint::of_export(client, timestamp);
-    // The limit on service safe points may be reached. A short export needs none.
-    let _ = service_safe_point.set(LEASE).await;
+    let now = client.timestamp().await?;
+    let timestamp = at.unwrap_or(now);
+    check_timestamp(timestamp, now)?;
+    let service_safe_point = ServiceSafePoint::of_export(client, now, timestamp);
+    let safe_point = service_safe_point.set(LEASE).await;
+    let history = at.map(|since| History { client: client.clone(), since, advice: USE_A_BACKUP });
     let mut renewal = service_safe_point.clone().renew(LEASE);
     let write = async {
+        // The limit on service safe points may be reached. A short export of the present needs none.
+        if let Some(history) = &history {
+            history.check_beginning(safe_point?).await?;
+        }
         marker::check_none_at(client, timestamp).await?;
         let mut keys = 0;
         for kind in [Kind::Transactional, Kind::Raw] {
             if only.is_none_or(|only| only == kind) {
-                let pages =
-                    Pages::new(Source::new(client, kind, timestamp), range.clone(), PAGE_BYTES);
-                keys += write_lines(pages, kind, out, progress).await?;
+                let source = Source::new(client, kind, timestamp);
+                keys += write_lines(source, range.clone(), history.as_ref(), out, progress).await?;
             }
         }
         // A restore may have begun in the meantime, and raw keys would include its writes.
@@ -56,18 +67,26 @@ pub async fn export(
 }
 
 async fn write_lines(
-    mut pages: Pages,
-    kind: Kind,
+    source: Source,
+    mut rest: KeyRange,
+    history: Option<&History>,
     out: &mut (dyn Write + Send),
     progress: Progress<'_>,
 ) -> Result<u64> {
+    let is_raw = matches!(source, Source::Raw(_));
+    let mut pages = Pages::new(source, (rest.start.clone(), rest.end.clone()), PAGE_BYTES);
     let mut keys = 0;
     let mut count = 0;
     let mut lines = Vec::new();
     while let Some(page) = pages.next().await? {
+        let end = page.next.unwrap_or_else(|| rest.end.clone());
+        let start = std::mem::replace(&mut rest.start, end.clone());
+        if let Some(history) = history {
+            history.check(&KeyRange { start, end }).await?;
+        }
         lines.clear();
         for pair in &page.pairs {
-            line::write(&mut lines, pair, kind == Kind::Raw);
+            line::write(&mut lines, pair, is_raw);
         }
         match out.write_all(&lines).and_then(|()| out.flush()) {
             // The reader has closed the pipe, as `head` does.

@@ -13,6 +13,8 @@
 //!
 //! [`export()`] writes the keys of a range as lines of JSON, for people and other tools. [`import()`] reads them.
 //!
+//! A [`Revert`] makes the keys of a prefix equal to those of an earlier time or of a backup, in a cluster that is in use.
+//!
 //! # Guarantees
 //!
 //! - A backup with a manifest is complete and on disk. `save` reads all files back, and writes the manifest last.
@@ -28,7 +30,8 @@
 //! `directory`, [`manifest`] and [`data_file`] define the format, and never contact the cluster. `chain` finds the
 //! backups that an incremental one is based on. `plan` determines what a backup reads, and `service_safe_point`
 //! protects that from GC. `cluster` reads and writes the keys of both kinds, `pages` reads them, and `target` writes
-//! them. [`series`] names backups by their time, and deletes the oldest ones.
+//! them. [`series`] names backups by their time, and deletes the oldest ones. `history` checks that an old state is still
+//! complete, and `sorted` reads one for a revert.
 //!
 //! # Not supported
 //!
@@ -41,6 +44,7 @@ mod directory;
 mod disk;
 mod error;
 mod export;
+mod history;
 mod import;
 mod line;
 pub mod location;
@@ -50,12 +54,14 @@ pub mod marker;
 mod pages;
 mod plan;
 mod restore;
+mod revert;
 #[cfg(feature = "s3")]
 pub mod s3;
 mod save;
 mod scatter;
 pub mod series;
 mod service_safe_point;
+mod sorted;
 mod target;
 #[cfg(test)]
 mod tests;
@@ -70,6 +76,7 @@ pub use location::Location;
 pub use manifest::{Base, DataFile, Manifest};
 pub use plan::Content;
 pub use restore::{Options, restore};
+pub use revert::{Count, Difference, Earlier, Revert};
 pub use save::{resume, save};
 pub use series::{Saved, save_and_keep};
 
@@ -83,12 +90,14 @@ pub enum Report {
     Status(String),
     /// A message that must stay visible.
     Notice(String),
+    /// A message that the user must see even if a script reads the output, and so the other reports are left out.
+    Warning(String),
 }
 
 impl Report {
     /// Returns the line.
     pub fn into_text(self) -> String {
-        let (Report::Status(text) | Report::Notice(text)) = self;
+        let (Report::Status(text) | Report::Notice(text) | Report::Warning(text)) = self;
         text
     }
 }

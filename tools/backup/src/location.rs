@@ -10,6 +10,7 @@
 use std::ffi::OsString;
 use std::fmt;
 use std::io::{self, ErrorKind, Write};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -34,6 +35,9 @@ pub trait Files: fmt::Debug + Send + Sync {
 
     /// Reads a whole file.
     fn read(&self, file: &Path) -> io::Result<Bytes>;
+
+    /// Reads a part of a file, which must be inside it.
+    fn read_part(&self, file: &Path, part: Range<u64>) -> io::Result<Bytes>;
 
     /// Creates a file that only its owner may read. It must be new.
     fn create(&self, file: &Path) -> io::Result<Box<dyn NewFile>>;
@@ -168,6 +172,10 @@ impl Location {
 
     pub(crate) fn read(&self, name: &str) -> io::Result<Bytes> {
         self.files.read(&self.path.join(name))
+    }
+
+    pub(crate) fn read_part(&self, name: &str, part: Range<u64>) -> io::Result<Bytes> {
+        self.files.read_part(&self.path.join(name), part)
     }
 
     pub(crate) fn create(&self, name: &str) -> io::Result<Box<dyn NewFile>> {

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use crc32fast::Hasher;
 use proto::region::is_before_end;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+use tinykv_client::KeyRange;
 
 /// The version of the format.
 pub const VERSION: u32 = 3;
@@ -132,6 +133,11 @@ impl DataFile {
     /// Returns the name of the file.
     pub fn name(&self) -> String {
         Self::name_of(self.number)
+    }
+
+    /// Returns whether the file may have keys of a range.
+    pub(crate) fn overlaps(&self, range: &KeyRange) -> bool {
+        self.last.0 >= range.start && is_before_end(&self.first.0, &range.end)
     }
 
     pub(crate) fn name_of(number: u32) -> String {

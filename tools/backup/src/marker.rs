@@ -27,6 +27,10 @@ use crate::{Error, Manifest, Result};
 /// The key of the marker.
 pub const KEY: &[u8] = b"\xfftinykv-restore";
 
+/// The advice for keys that a revert leaves alone.
+pub(crate) const THROUGH_A_SCRATCH_CLUSTER: &str =
+    "restore the backup into a scratch cluster, and copy the keys from there";
+
 /// Takes the place of the number of files until a session begins to write.
 const UNWRITTEN: &str = "unwritten";
 
@@ -68,15 +72,11 @@ async fn count_losses(client: &Client) -> Result<u64> {
 }
 
 /// Fails if a restore may not begin. Returns the number of files that are restored already. Writes nothing.
-pub(crate) async fn peek(
-    client: &Client,
-    manifest: &Manifest,
-    into_existing: bool,
-) -> Result<usize> {
+pub(crate) async fn peek(client: &Client, manifest: &Manifest) -> Result<usize> {
     let has_data = has_keys(client).await?;
     let found = read(client).await?;
     let losses = count_losses(client).await?;
-    decide(found.as_deref(), has_data, &manifest.id(), losses, into_existing)
+    decide(found.as_deref(), has_data, &manifest.id(), losses)
 }
 
 /// Fails if a restore is unfinished, even before its first key: the restore would later overwrite new keys.
@@ -105,18 +105,14 @@ fn unfinished() -> Error {
 
 impl Marker {
     /// Takes the marker. Returns it, and the number of files that an earlier session has restored.
-    pub(crate) async fn take(
-        client: &Client,
-        manifest: &Manifest,
-        into_existing: bool,
-    ) -> Result<(Self, usize)> {
+    pub(crate) async fn take(client: &Client, manifest: &Manifest) -> Result<(Self, usize)> {
         let session = client.timestamp().await?;
         let backup = manifest.id();
         let losses = count_losses(client).await?;
         let owner = format!("{backup} {losses} {session}");
         let marker = Marker { client: client.clone(), owner, losses };
         let decide = |found: Option<Bytes>, has_data: bool| {
-            decide(found.as_deref(), has_data, &backup, losses, into_existing)
+            decide(found.as_deref(), has_data, &backup, losses)
         };
         let has_raw = !client.raw().scan(..).limit(1).await?.is_empty();
         let take = async |txn: &mut tinykv_client::Transaction| -> Result<usize> {
@@ -198,13 +194,7 @@ impl Marker {
 }
 
 /// Decides whether a restore may begin. Returns the number of files that are restored already.
-fn decide(
-    found: Option<&[u8]>,
-    has_data: bool,
-    backup: &str,
-    losses: u64,
-    into_existing: bool,
-) -> Result<usize> {
+fn decide(found: Option<&[u8]>, has_data: bool, backup: &str, losses: u64) -> Result<usize> {
     let found = found.map(String::from_utf8_lossy);
     let words: Option<Vec<&str>> = found.as_ref().map(|value| value.split(' ').collect());
     match words.as_deref() {
@@ -212,15 +202,18 @@ fn decide(
             Ok(done.parse().unwrap_or_default())
         }
         Some([name, ..]) if *name == backup => Ok(0),
-        Some(_) if !into_existing => Err(Error::rejected(
+        Some(_) => Err(Error::rejected(
             "the cluster contains an unfinished restore of another backup",
-            "finish that restore, or overwrite its data with --into-existing",
+            "finish that restore, or restore into a new cluster",
         )),
-        None if has_data && !into_existing => Err(Error::rejected(
+        None if has_data => Err(Error::rejected(
             "the cluster contains data, possibly only that of etcd's API",
-            "restore into a new cluster, or overwrite keys with --into-existing",
+            format!(
+                "restore into a new cluster, or take the keys of a prefix from the backup with `revert --to-backup`; \
+                 for raw keys and those of etcd's API, {THROUGH_A_SCRATCH_CLUSTER}"
+            ),
         )),
-        Some(_) | None => Ok(0),
+        None => Ok(0),
     }
 }
 
@@ -230,18 +223,15 @@ mod tests {
 
     #[test]
     fn a_restore_begins_in_an_empty_cluster_or_continues() {
-        let decide = |found: Option<&str>, has_data, into_existing| {
-            decide(found.map(str::as_bytes), has_data, "1-7", 2, into_existing)
-        };
-        assert_eq!(decide(None, false, false).unwrap(), 0);
-        assert_eq!(decide(Some("1-7 2 99 3"), true, false).unwrap(), 3);
+        let decide =
+            |found: Option<&str>, has_data| decide(found.map(str::as_bytes), has_data, "1-7", 2);
+        assert_eq!(decide(None, false).unwrap(), 0);
+        assert_eq!(decide(Some("1-7 2 99 3"), true).unwrap(), 3);
         for restarted in ["1-7 1 99 3", "1-7 99 3", "1-7 2 99 unwritten"] {
-            assert_eq!(decide(Some(restarted), true, false).unwrap(), 0, "{restarted}");
+            assert_eq!(decide(Some(restarted), true).unwrap(), 0, "{restarted}");
         }
-        assert_eq!(decide(None, true, true).unwrap(), 0);
-        assert_eq!(decide(Some("1-8 99 3"), true, true).unwrap(), 0);
         for (found, words) in [(None, "contains data"), (Some("1-8 99 3"), "another backup")] {
-            let rejected = decide(found, true, false).unwrap_err().to_string();
+            let rejected = decide(found, true).unwrap_err().to_string();
             assert!(rejected.contains(words), "{rejected}");
         }
     }

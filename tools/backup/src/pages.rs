@@ -27,7 +27,7 @@ const PAGE_MAX: usize = 16_384;
 
 /// How long a page may be unavailable before the read fails. A region may have no leader for a while, and a client
 /// that died in the middle of a commit leaves locks for some minutes.
-const UNAVAILABLE_TIMEOUT: Duration = Duration::from_mins(5);
+pub(crate) const UNAVAILABLE_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// The pages of a range.
 pub(crate) struct Pages {

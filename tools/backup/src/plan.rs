@@ -14,13 +14,11 @@ use tinykv_client::{Client, Timestamp};
 use tokio::task::JoinSet;
 
 use crate::cluster::Source;
+use crate::history::check_timestamp;
 use crate::location::Location;
 use crate::manifest::{Base, Checkpoint};
 use crate::service_safe_point::{CHAIN, RESUMABLE, ServiceSafePoint};
 use crate::{Corrupt, Error, Kind, Manifest, Progress, Report, Result, chain, directory};
-
-/// The beginning of the year 2020, in milliseconds since the Unix epoch. No cluster has older data.
-const YEAR_2020_MS: u64 = 1_577_836_800_000;
 
 /// The advice if an incremental backup is impossible.
 const MAKE_FULL: &str = "make a full backup: run the command without --since";
@@ -161,10 +159,7 @@ impl Plan {
             "a range was deleted at {deleted_at}, with its history, so a backup at {} would lack keys",
             self.timestamp
         );
-        Err(Error::rejected(
-            what,
-            "choose a later time, or restore these keys from an earlier backup",
-        ))
+        Err(Error::rejected(what, "choose a later time, or use an earlier backup"))
     }
 
     /// Returns why this backup cannot build on the files of an earlier one.
@@ -249,18 +244,6 @@ impl Plan {
         self.renewal.shutdown().await;
         ServiceSafePoint::of_run(&self.client, self.run, self.oldest()).release().await;
     }
-}
-
-fn check_timestamp(at: Timestamp, now: Timestamp) -> Result<()> {
-    if at.physical_ms() < YEAR_2020_MS {
-        let what = format!("the number {at} is not a recent timestamp");
-        return Err(Error::rejected(what, "write a time such as 2026-01-31T14:00:00Z"));
-    }
-    if at > now {
-        let what = format!("the timestamp {at} is in the future; it is {now} now");
-        return Err(Error::rejected(what, "choose an earlier one"));
-    }
-    Ok(())
 }
 
 /// Returns the backup at `location`, if a backup of this cluster can be based on it.

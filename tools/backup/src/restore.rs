@@ -30,8 +30,6 @@ const PROGRESS_EVERY: usize = 16;
 pub struct Options {
     /// Restore the other files if some are corrupt.
     pub skip_corrupt: bool,
-    /// Write into a cluster that contains data. Keys that the backup does not contain remain.
-    pub into_existing: bool,
 }
 
 /// Writes the data of a backup into a cluster, after the data of its base backups. Calling it again resumes an
@@ -46,7 +44,7 @@ pub async fn restore(
     let newest = links.last().expect("a chain has a full backup");
     let manifest = &newest.manifest;
     if !options.skip_corrupt {
-        let done = marker::peek(client, manifest, options.into_existing).await?;
+        let done = marker::peek(client, manifest).await?;
         let all = links.clone();
         let corrupt = finished(spawn_blocking(move || chain::corrupt(&all, done)).await)?;
         if let Some(first) = corrupt.into_iter().next() {
@@ -54,7 +52,7 @@ pub async fn restore(
         }
         progress(Report::Notice("verified".to_owned()));
     }
-    let (marker, restored) = Marker::take(client, manifest, options.into_existing).await?;
+    let (marker, restored) = Marker::take(client, manifest).await?;
     let target = Target { client: client.clone(), marker: Some(marker.clone()) };
     let total = links.iter().map(|link| link.files_for(newest).len()).sum();
     let ahead = BTreeSet::new();
@@ -96,7 +94,7 @@ impl Files {
     ) -> Result<()> {
         let files = link.files_for(newest).into_iter().enumerate();
         let mut files = files.skip(self.restored.saturating_sub(first)).peekable();
-        let is_empty = first == 0 && !self.options.into_existing;
+        let is_empty = first == 0;
         let mut running = JoinSet::new();
         let missing_before = self.missing.len();
         loop {

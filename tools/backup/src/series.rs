@@ -225,7 +225,7 @@ impl Series {
             match saved {
                 Ok(manifest) => return Ok((name, manifest)),
                 Err(error) if base.is_some() => {
-                    progress(Report::Notice(format!("this backup is full: {error}")));
+                    progress(Report::Notice(format!("this backup is full: {}", error.reason())));
                     self.delete_incomplete(progress)?;
                     base = None;
                 }

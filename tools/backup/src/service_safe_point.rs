@@ -14,20 +14,24 @@
 
 use std::time::Duration;
 
+use rpc::lease::{BACKUP_PREFIX, CHAIN_PREFIX, EXPORT_PREFIX, REVERT_PREFIX};
 use tinykv_client::{Client, Timestamp};
 use tokio::task::JoinSet;
 
 use crate::Result;
 
-/// The TTL for a running backup or export.
+/// The TTL for a running backup or export, and for the preview of a revert.
 pub(crate) const LEASE: Duration = Duration::from_mins(2);
 
-/// The TTL for a backup that `--resume` can continue. It is less than the time from one nightly backup to the next, so
+/// The TTL for a backup or a revert that `--resume` can continue. It is less than the time from one nightly backup to the next, so
 /// that garbage can be collected in between if all of them fail.
 pub(crate) const RESUMABLE: Duration = Duration::from_hours(12);
 
 /// The TTL for a chain. A daily backup may fail twice, and the next one can still be incremental.
 pub(crate) const CHAIN: Duration = Duration::from_hours(72);
+
+/// For how long a complete revert can be undone, at least.
+pub(crate) const UNDO: Duration = Duration::from_mins(10);
 
 /// How often a run renews its service safe point.
 const RENEWAL: Duration = Duration::from_secs(20);
@@ -43,19 +47,24 @@ pub(crate) struct ServiceSafePoint {
 impl ServiceSafePoint {
     /// Returns the service safe point of a running backup.
     pub(crate) fn of_run(client: &Client, run: u64, at: Timestamp) -> Self {
-        ServiceSafePoint { client: client.clone(), name: format!("backup-{run}"), at }
+        ServiceSafePoint { client: client.clone(), name: format!("{BACKUP_PREFIX}{run}"), at }
     }
 
     /// Returns the service safe point of a running export.
-    pub(crate) fn of_export(client: &Client, at: Timestamp) -> Self {
-        ServiceSafePoint { client: client.clone(), name: format!("export-{}", at.get()), at }
+    pub(crate) fn of_export(client: &Client, run: Timestamp, at: Timestamp) -> Self {
+        ServiceSafePoint { client: client.clone(), name: format!("{EXPORT_PREFIX}{run}"), at }
+    }
+
+    /// Returns the service safe point of the revert that was planned at `seen`. All runs of that revert share it.
+    pub(crate) fn of_revert(client: &Client, seen: Timestamp, at: Timestamp) -> Self {
+        ServiceSafePoint { client: client.clone(), name: format!("{REVERT_PREFIX}{seen}"), at }
     }
 
     /// Returns the service safe point for the next incremental backup after the one with this timestamp.
     pub(crate) fn of_chain(client: &Client, timestamp: u64) -> Self {
         ServiceSafePoint {
             client: client.clone(),
-            name: format!("chain-{timestamp}"),
+            name: format!("{CHAIN_PREFIX}{timestamp}"),
             at: Timestamp::new(timestamp),
         }
     }

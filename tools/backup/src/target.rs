@@ -123,6 +123,6 @@ fn describe_dropped(pairs: &[Pair]) -> Option<Report> {
 }
 
 /// Returns whether to retry a write. Writes are idempotent, so an unknown outcome does not matter.
-fn may_retry(error: &tinykv_client::Error) -> bool {
+pub(crate) fn may_retry(error: &tinykv_client::Error) -> bool {
     error.is_retryable() || error.is_undetermined()
 }

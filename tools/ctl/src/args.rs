@@ -2,7 +2,6 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::UNIX_EPOCH;
 
 use clap::{Args, Parser, Subcommand};
 use clap_complete::Shell;
@@ -21,8 +20,10 @@ use crate::form::Form;
 use crate::gateways::GatewayCommand;
 use crate::locks::Locks;
 use crate::members::MemberCommand;
+use crate::moment::{self, Moment};
 use crate::output::Style;
 use crate::proxy::Proxy;
+use crate::revert::Revert;
 use crate::rolling_restart::RollingRestart;
 use crate::safe_point::SafePointCommand;
 use crate::settings::ConfigCommand;
@@ -33,8 +34,8 @@ use crate::watch::Watch;
 
 /// Inspect and manage a TinyKV cluster: keys, regions, stores, and garbage collection.
 ///
-/// Keys and values are text. Write \n, \r, \t, \\ and \x0a for bytes that cannot be typed. The output has the same
-/// notation.
+/// Keys and values are text. Write \n, \r, \t, \\ and \x0a for bytes that cannot be typed. Tables have the same
+/// notation, and JSON has that of `export`.
 #[derive(Clone, Debug, Parser)]
 #[command(
     name = "tinykv-ctl",
@@ -63,7 +64,7 @@ pub struct Options {
     /// Output format.
     #[arg(long, short, global = true, value_enum, default_value_t, value_name = "STYLE")]
     pub output: Style,
-    /// Notation of keys and values, in arguments and in the output.
+    /// Notation of keys and values, in arguments and in tables.
     #[arg(long, global = true, value_enum, default_value_t, value_name = "FORM")]
     pub form: Form,
     /// Timeout of each request to the cluster, including retries, such as 500ms or 1m 30s.
@@ -94,6 +95,25 @@ impl Options {
             }
         }
         Ok((self.scheduler.clone().unwrap_or(default), files))
+    }
+
+    /// Returns the arguments with which another command reaches the same cluster, and reads keys in the same notation.
+    pub(crate) fn to_arguments(&self) -> Vec<String> {
+        let Files { ca, certificate, key, token, revoked } = &self.security;
+        let paths = [
+            ("--bundle", &self.bundle),
+            ("--ca", ca),
+            ("--certificate", certificate),
+            ("--key", key),
+            ("--token", token),
+            ("--revoked", revoked),
+        ];
+        let paths =
+            paths.map(|(name, path)| (name, path.as_ref().map(|it| it.display().to_string())));
+        let form = (self.form == Form::Hex).then(|| "hex".to_owned());
+        let all =
+            [("--scheduler", self.scheduler.clone()), ("--form", form)].into_iter().chain(paths);
+        all.filter_map(|(name, value)| Some([name.to_owned(), value?])).flatten().collect()
     }
 }
 
@@ -246,6 +266,11 @@ pub enum Command {
     Backup(Backup),
     /// Write the data of a backup into an empty cluster.
     Restore(Restore),
+    /// Make the keys of a prefix equal to those of an earlier time, or of a backup.
+    ///
+    /// The command shows what it would change, and asks. It writes ordinary transactions, so it is not atomic. It leaves a key
+    /// alone that somebody writes meanwhile, and also raw keys and those of etcd's API.
+    Revert(Revert),
     /// Write keys and values as lines of JSON, from one snapshot.
     ///
     /// A key or value that is not text is URL-safe base64, in the field `key_base64` or `value_base64`. `import` reads
@@ -363,31 +388,9 @@ pub struct Gc {
     /// Keep old versions for this long; without it, for the scheduler's `gc.life-time`.
     #[arg(long, value_name = "PERIOD")]
     pub keep: Option<Period>,
-    /// Delete old versions up to this timestamp, instead of --keep.
-    #[arg(long, value_name = "TIMESTAMP", conflicts_with = "keep")]
-    pub safe_point: Option<u64>,
-}
-
-/// A point in the history of a cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Moment {
-    /// A timestamp of the scheduler.
-    Timestamp(u64),
-    /// Milliseconds since 1970.
-    TimeOfDay(u64),
-}
-
-/// Parses a timestamp of the scheduler, or a time in UTC.
-pub(crate) fn parse_timestamp(text: &str) -> Result<Moment, String> {
-    if let Ok(timestamp) = text.parse() {
-        return Ok(Moment::Timestamp(timestamp));
-    }
-    let time = humantime::parse_rfc3339_weak(text).ok();
-    let elapsed = time.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
-    let wall_ms = elapsed.and_then(|elapsed| u64::try_from(elapsed.as_millis()).ok());
-    wall_ms.map(Moment::TimeOfDay).ok_or_else(|| {
-        "write a timestamp, or a time in UTC such as 2026-01-31T14:00:00Z".to_owned()
-    })
+    /// Delete old versions up to this time, age or timestamp, instead of --keep.
+    #[arg(long, value_name = "TIME", value_parser = moment::parse, conflicts_with = "keep")]
+    pub safe_point: Option<Moment>,
 }
 
 #[cfg(test)]
@@ -507,7 +510,7 @@ mod tests {
             ),
             ("gc", gc(None, None)),
             ("gc --keep 1h", gc(Some(3600), None)),
-            ("gc --safe-point 9", gc(None, Some(9))),
+            ("gc --safe-point 9", gc(None, Some(Moment::Timestamp(9)))),
             (
                 "offline data 2",
                 Command::Offline { dir: "data".into(), region: Some(RegionId::new(2)) },
@@ -591,20 +594,15 @@ mod tests {
             ("backup b --keep 3 --at 7", ErrorKind::ArgumentConflict),
             ("backup b --since a --at 7", ErrorKind::ArgumentConflict),
             ("export --prefix a --end b", ErrorKind::ArgumentConflict),
-            ("restore b --check --into-existing", ErrorKind::ArgumentConflict),
+            ("restore b --check --skip-corrupt", ErrorKind::ArgumentConflict),
+            ("export --at 5m --raw", ErrorKind::ArgumentConflict),
+            ("revert --prefix a", ErrorKind::MissingRequiredArgument),
+            ("revert --prefix a --to 5m --to-backup b", ErrorKind::ArgumentConflict),
+            ("delete-range a", ErrorKind::MissingRequiredArgument),
+            ("delete-range a b --prefix a", ErrorKind::ArgumentConflict),
         ];
         for (line, kind) in cases {
             assert_eq!(parse(line), Err(kind), "{line}");
         }
-    }
-
-    #[test]
-    fn deleting_an_open_range_needs_a_confirmation() {
-        let is_accepted = |words: &[&str]| {
-            CommandLine::try_parse_from(["tinykv-ctl", "txn", "delete-range"].iter().chain(words))
-                .is_ok()
-        };
-        assert!(is_accepted(&["a", "b"]) && is_accepted(&["", "", "--yes"]));
-        assert!(!is_accepted(&["a", ""]) && !is_accepted(&["", "b"]));
     }
 }

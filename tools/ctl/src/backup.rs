@@ -7,8 +7,8 @@ use backup::{Content, Corrupt, Error, Location, Manifest, Options, Restored};
 use clap::Args;
 use util::units::ByteSize;
 
-use crate::args::{Moment, parse_timestamp};
 use crate::error::CtlError;
+use crate::moment::{self, Moment};
 use crate::output::{Cell, Output, Table};
 use crate::{Form, Progress, Result, Session};
 
@@ -26,9 +26,9 @@ pub struct Backup {
     /// newest backup in DIR; every seventh backup is full nevertheless. Raw keys are always saved in full.
     #[arg(long, value_name = "BACKUP", conflicts_with = "at")]
     pub since: Option<PathBuf>,
-    /// Save the state at this timestamp, or at a time such as 2026-01-31T14:00:00Z; without it, the current state. Raw
+    /// Save the state at a time such as 2026-01-31T14:00:00+01:00, an age such as 5m, or a timestamp; without it, the current state. Raw
     /// keys are always saved as they are now.
-    #[arg(long, value_name = "TIMESTAMP", value_parser = parse_timestamp)]
+    #[arg(long, value_name = "TIME", value_parser = moment::parse)]
     pub at: Option<Moment>,
     /// Keep old versions for up to three days, so that a backup with --since can be based on this one.
     #[arg(long, alias = "hold", conflicts_with_all = ["keep", "at", "resume"])]
@@ -43,30 +43,25 @@ pub struct Backup {
 
 /// The arguments of `restore`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
-#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub struct Restore {
     /// Directory of the backup, also in S3: `s3://BUCKET/DIRECTORY`.
     #[arg(required_unless_present = "abandon")]
     pub dir: Option<PathBuf>,
     /// Only verify the backup. This needs no cluster.
-    #[arg(long, conflicts_with_all = ["skip_corrupt", "into_existing"])]
+    #[arg(long, conflicts_with = "skip_corrupt")]
     pub check: bool,
     /// Restore the other files if some are corrupt, and list what is missing.
     #[arg(long, alias = "skip-damaged")]
     pub skip_corrupt: bool,
-    /// Write into a cluster that contains data. The backup overwrites its keys; all other keys remain.
-    #[arg(long)]
-    pub into_existing: bool,
     /// Give up an unfinished restore, so that backups work again. The keys that it has written remain.
-    #[arg(long, conflicts_with_all = ["dir", "check", "skip_corrupt", "into_existing"])]
+    #[arg(long, conflicts_with_all = ["dir", "check", "skip_corrupt"])]
     pub abandon: bool,
 }
 
 /// The lowest rate of a backup. A lower one is a mistake in the unit.
 const RATE_MIN: u64 = 64 << 10;
 
-const IF_CORRUPT: &str =
-    "use another copy of the backup, or restore all other files with --skip-corrupt";
+const IF_CORRUPT: &str = "use another copy of the backup, or restore all other files into a new cluster with `restore --skip-corrupt`";
 
 impl From<Error> for CtlError {
     fn from(error: Error) -> Self {
@@ -136,7 +131,7 @@ pub(crate) async fn restore(
         backup::marker::abandon(&session.client).await?;
         return Ok(Output::Text("no restore is unfinished now".to_owned()));
     };
-    let options = Options { skip_corrupt: args.skip_corrupt, into_existing: args.into_existing };
+    let options = Options { skip_corrupt: args.skip_corrupt };
     let location = Location::open(dir)?;
     let restored = backup::restore(&session.client, &location, options, progress).await?;
     let mut fields = chain_summary(&restored);
@@ -193,8 +188,8 @@ fn list(missing: &[Corrupt], form: Form) -> Table {
         let Corrupt { file, reason, .. } = corrupt;
         vec![
             Cell::Text(corrupt.name()),
-            Cell::Key(form.write(&file.first.0)),
-            Cell::Key(form.write(&file.last.0)),
+            form.cell(&file.first.0),
+            form.cell(&file.last.0),
             Cell::Number(file.pairs),
             Cell::Text(if file.is_raw { format!("{reason} (raw keys)") } else { reason.clone() }),
         ]

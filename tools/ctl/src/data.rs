@@ -5,10 +5,11 @@ use clap::{Args, Subcommand};
 use tinykv_client::{Atomic, Direction, KeyRange, Snapshot, Swap, Timestamp, Transaction};
 use util::units::Period;
 
-use crate::args::{Moment, parse_timestamp};
 use crate::error::CtlError;
+use crate::moment::{self, Moment};
 use crate::output::{Cell, Output, Style, Table};
-use crate::{Form, Result, Session};
+use crate::question::confirm;
+use crate::{Form, Progress, Report, Result, Session};
 
 /// A command on keys.
 #[derive(Clone, Debug, PartialEq, Subcommand)]
@@ -17,8 +18,8 @@ pub enum Data {
     Get {
         /// Key to read.
         key: String,
-        /// Read the version at this timestamp, or at a time such as 2026-01-31T14:00:00Z; only for `txn`.
-        #[arg(long, value_name = "TIMESTAMP", value_parser = parse_timestamp)]
+        /// Read the version at a time such as 2026-01-31T14:00:00+01:00, an age such as 5m, or a timestamp; only for `txn`.
+        #[arg(long, value_name = "TIME", value_parser = moment::parse)]
         at: Option<Moment>,
     },
     /// Print the values of several keys. Keys that do not exist are left out.
@@ -26,8 +27,8 @@ pub enum Data {
         /// Keys to read.
         #[arg(required = true)]
         keys: Vec<String>,
-        /// Read the version at this timestamp, or at a time such as 2026-01-31T14:00:00Z; only for `txn`.
-        #[arg(long, value_name = "TIMESTAMP", value_parser = parse_timestamp)]
+        /// Read the version at a time such as 2026-01-31T14:00:00+01:00, an age such as 5m, or a timestamp; only for `txn`.
+        #[arg(long, value_name = "TIME", value_parser = moment::parse)]
         at: Option<Moment>,
     },
     /// Write a key.
@@ -69,19 +70,47 @@ pub enum Data {
     },
     /// Delete all keys of a range, with their old versions.
     ///
-    /// This is not a transaction: after an error, part of the range may be deleted. A running backup fails, and the
-    /// next one is a full backup.
-    DeleteRange {
-        /// First key; "" means the beginning of the key space.
-        start: String,
-        /// End key, exclusive; "" means the end of the key space.
-        end: String,
-        /// Confirm an empty START or END, which could also come from an unset shell variable.
-        #[arg(long, required_if_eq_any([("start", ""), ("end", "")]))]
-        yes: bool,
-    },
+    /// The command asks first, because `revert --to` cannot bring the keys back. It is not a transaction: after an error, part of
+    /// the range may be deleted. A running backup fails, and the next one is a full backup.
+    DeleteRange(DeleteRange),
     /// List keys and values in key order.
     Scan(Scan),
+}
+
+/// The arguments of `delete-range`.
+#[derive(Clone, Debug, PartialEq, Args)]
+pub struct DeleteRange {
+    /// First key; "" means the beginning of the key space.
+    #[arg(required_unless_present = "prefix")]
+    start: Option<String>,
+    /// End key, exclusive; "" means the end of the key space.
+    #[arg(required_unless_present = "prefix")]
+    end: Option<String>,
+    /// All keys with this prefix, instead of a range.
+    #[arg(long, conflicts_with_all = ["start", "end"])]
+    prefix: Option<String>,
+    /// Do not ask.
+    #[arg(long)]
+    yes: bool,
+}
+
+impl DeleteRange {
+    /// Returns the range, if the user really wants to delete it. `keys` names their kind.
+    fn confirm(&self, form: Form, keys: &str, progress: Progress<'_>) -> Result<KeyRange> {
+        let [start, end] = [&self.start, &self.end].map(|key| key.as_deref().unwrap_or_default());
+        let range = form.range(self.prefix.as_deref(), start, end)?;
+        let bound =
+            |key: &[u8], open: &str| if key.is_empty() { open.to_owned() } else { form.write(key) };
+        let intention = format!(
+            "This deletes all {keys} from {} up to {}, and keeps no old version. Only a backup can bring them back.",
+            bound(&range.start, "the beginning"),
+            bound(&range.end, "the end")
+        );
+        if !self.yes {
+            confirm(&intention, false, progress)?;
+        }
+        Ok(range)
+    }
 }
 
 /// The arguments of `scan`.
@@ -108,13 +137,13 @@ pub struct Scan {
     /// List the same range from its last key down.
     #[arg(long)]
     pub reverse: bool,
-    /// Read the version at this timestamp, or at a time such as 2026-01-31T14:00:00Z; only for `txn`.
-    #[arg(long, value_name = "TIMESTAMP", value_parser = parse_timestamp)]
+    /// Read the version at a time such as 2026-01-31T14:00:00+01:00, an age such as 5m, or a timestamp; only for `txn`.
+    #[arg(long, value_name = "TIME", value_parser = moment::parse)]
     pub at: Option<Moment>,
 }
 
 /// Runs a command on raw keys, without a transaction.
-pub(crate) async fn raw(session: &Session, args: &Data) -> Result<Output> {
+pub(crate) async fn raw(session: &Session, args: &Data, progress: Progress<'_>) -> Result<Output> {
     let raw = session.client.raw();
     let with_ttl = |ttl: &Option<Period>| raw.with_ttl(ttl.map_or_default(Period::get));
     let form = session.form;
@@ -136,33 +165,34 @@ pub(crate) async fn raw(session: &Session, args: &Data) -> Result<Output> {
         }
         Data::Put { key, value, ttl } => {
             with_ttl(ttl).put(form.read(key)?, form.read(value)?).await?;
-            Ok(Output::Record(vec![("written", Cell::Key(key.clone()))]))
+            done(form, "written", key).map(Output::Record)
         }
         Data::BatchGet { keys, at: None } => {
-            Ok(many(form, raw.batch_get(read_all(form, keys)?).await?))
+            Ok(Output::Table(many(form, raw.batch_get(read_all(form, keys)?).await?)))
         }
         Data::Cas { key, value, expect, ttl } => {
             let expected = read_expected(form, expect.as_deref())?;
             let raw = with_ttl(ttl);
             match raw.compare_and_swap(form.read(key)?, expected, form.read(value)?).await? {
-                Swap::Done => Ok(Output::Record(vec![("written", Cell::Key(key.clone()))])),
+                Swap::Done => done(form, "written", key).map(Output::Record),
                 Swap::Found(found) => Err(unexpected(form, key, found)),
             }
         }
         Data::Delete { key } => {
             raw.delete(form.read(key)?).await?;
-            Ok(Output::Record(vec![("deleted", Cell::Key(key.clone()))]))
+            done(form, "deleted", key).map(Output::Record)
         }
-        Data::DeleteRange { start, end, .. } => {
-            raw.delete_range(form.read(start)?..form.read(end)?).await?;
-            Ok(deleted(start, end))
+        Data::DeleteRange(args) => {
+            let range = args.confirm(form, "raw keys", progress)?;
+            raw.delete_range(range.clone()).await?;
+            Ok(deleted(form, &range))
         }
-        Data::Scan(args) => list(form, args, raw.scan(range(form, args)?)).await,
+        Data::Scan(args) => list(form, args, raw.scan(range(form, args)?), progress).await,
     }
 }
 
 /// Runs a command on transactional keys.
-pub(crate) async fn txn(session: &Session, args: &Data) -> Result<Output> {
+pub(crate) async fn txn(session: &Session, args: &Data, progress: Progress<'_>) -> Result<Output> {
     let form = session.form;
     let client = &session.client;
     match args {
@@ -183,7 +213,7 @@ pub(crate) async fn txn(session: &Session, args: &Data) -> Result<Output> {
             Ok(Output::Record(fields))
         }
         Data::Put { key, value, ttl: None } => {
-            Ok(committed("written", key, client.put(form.read(key)?, form.read(value)?).await?))
+            committed(form, "written", key, client.put(form.read(key)?, form.read(value)?).await?)
         }
         Data::Add { key, amount } => {
             let sum = client.add(form.read(key)?, *amount).await?;
@@ -191,7 +221,7 @@ pub(crate) async fn txn(session: &Session, args: &Data) -> Result<Output> {
         }
         Data::BatchGet { keys, at } => {
             let keys = read_all(form, keys)?;
-            Ok(many(form, snapshot(session, *at).await?.batch_get(keys).await?))
+            Ok(Output::Table(many(form, snapshot(session, *at).await?.batch_get(keys).await?)))
         }
         Data::Cas { key, value, expect, ttl: None } => {
             let condition = match read_expected(form, expect.as_deref())? {
@@ -200,16 +230,17 @@ pub(crate) async fn txn(session: &Session, args: &Data) -> Result<Output> {
             };
             let executed = client.atomic(condition.put(form.read(key)?, form.read(value)?)).await?;
             match executed.failed {
-                None => Ok(committed("written", key, executed.version)),
+                None => committed(form, "written", key, executed.version),
                 Some((_, found)) => Err(unexpected(form, key, found.map(|entry| entry.value))),
             }
         }
         Data::Delete { key } => {
-            Ok(committed("deleted", key, client.delete(form.read(key)?).await?))
+            committed(form, "deleted", key, client.delete(form.read(key)?).await?)
         }
-        Data::DeleteRange { start, end, .. } => {
-            client.delete_range(form.read(start)?..form.read(end)?).await?;
-            Ok(deleted(start, end))
+        Data::DeleteRange(args) => {
+            let range = args.confirm(form, "transactional keys", progress)?;
+            client.delete_range(range.clone()).await?;
+            Ok(deleted(form, &range))
         }
         Data::Scan(args) => {
             let snapshot = snapshot(session, args.at).await?;
@@ -220,14 +251,19 @@ pub(crate) async fn txn(session: &Session, args: &Data) -> Result<Output> {
                     Cell::Number(snapshot.count(range).await?),
                 )]));
             }
-            list(form, args, snapshot.scan(range)).await
+            list(form, args, snapshot.scan(range), progress).await
         }
     }
 }
 
 /// Runs a get, a put, a delete or a scan inside an open transaction.
-pub(crate) async fn within(form: Form, txn: &mut Transaction, args: &Data) -> Result<Output> {
-    let pending = |key: &str| Output::Record(vec![("pending", Cell::Key(key.to_owned()))]);
+pub(crate) async fn within(
+    form: Form,
+    txn: &mut Transaction,
+    args: &Data,
+    progress: Progress<'_>,
+) -> Result<Output> {
+    let pending = |key: &str| done(form, "pending", key).map(Output::Record);
     match args {
         Data::Get { key, at: None } => {
             let key = form.read(key)?;
@@ -235,14 +271,14 @@ pub(crate) async fn within(form: Form, txn: &mut Transaction, args: &Data) -> Re
         }
         Data::Put { key, value, ttl: None } => {
             txn.put(form.read(key)?, form.read(value)?)?;
-            Ok(pending(key))
+            pending(key)
         }
         Data::Delete { key } => {
             txn.delete(form.read(key)?)?;
-            Ok(pending(key))
+            pending(key)
         }
         Data::Scan(args @ Scan { at: None, count: false, .. }) => {
-            list(form, args, txn.scan(range(form, args)?)).await
+            list(form, args, txn.scan(range(form, args)?), progress).await
         }
         Data::Get { .. }
         | Data::Put { .. }
@@ -250,26 +286,33 @@ pub(crate) async fn within(form: Form, txn: &mut Transaction, args: &Data) -> Re
         | Data::Add { .. }
         | Data::BatchGet { .. }
         | Data::Cas { .. }
-        | Data::DeleteRange { .. } => Err(CtlError::usage("a transaction cannot run this command")),
+        | Data::DeleteRange(_) => Err(CtlError::usage("a transaction cannot run this command")),
     }
 }
 
 fn range(form: Form, args: &Scan) -> Result<KeyRange> {
-    Ok(match &args.prefix {
-        Some(prefix) => KeyRange::prefix(form.read(prefix)?),
-        None => KeyRange::new(form.read(&args.start)?, form.read(&args.end)?),
-    })
+    form.range(args.prefix.as_deref(), &args.start, &args.end)
 }
 
-async fn list(form: Form, args: &Scan, scan: tinykv_client::Scan<'_>) -> Result<Output> {
+async fn list(
+    form: Form,
+    args: &Scan,
+    scan: tinykv_client::Scan<'_>,
+    progress: Progress<'_>,
+) -> Result<Output> {
     let direction = if args.reverse { Direction::Reverse } else { Direction::Forward };
-    let scan = scan.direction(direction).limit(args.limit);
-    if !args.keys_only {
-        return Ok(many(form, scan.await?));
+    // One more key shows whether the limit has cut the list.
+    let scan = scan.direction(direction).limit(args.limit.saturating_add(1));
+    let mut pairs = if args.keys_only { scan.keys_only().await? } else { scan.await? };
+    if let Some((next, _)) = pairs.split_off(args.limit.min(pairs.len())).first() {
+        progress(Report::Warning(format!(
+            "The scan stops at its limit of {}, before {}. `tinykv-ctl scan` has --limit, and `export` writes all keys.",
+            args.limit,
+            form.write(next)
+        )));
     }
-    let keys =
-        scan.keys_only().await?.into_iter().map(|(key, _)| vec![Cell::Key(form.write(&key))]);
-    Ok(Output::Table(Table { columns: &["key"], rows: keys.collect() }))
+    let table = many(form, pairs);
+    Ok(Output::Table(if args.keys_only { table.only(&["key"]) } else { table }))
 }
 
 async fn snapshot(session: &Session, at: Option<Moment>) -> Result<Snapshot> {
@@ -280,9 +323,15 @@ async fn snapshot(session: &Session, at: Option<Moment>) -> Result<Snapshot> {
     Ok(session.client.snapshot(at))
 }
 
-/// Returns the output of a write. `action` is the name of the key's field.
-fn committed(action: &'static str, key: &str, at: Timestamp) -> Output {
-    Output::Record(vec![(action, Cell::Key(key.to_owned())), ("at", Cell::Number(at.get()))])
+/// Returns the fields for a write. `action` is the name of the key's field.
+fn done(form: Form, action: &'static str, key: &str) -> Result<Vec<(&'static str, Cell)>> {
+    Ok(vec![(action, form.cell(&form.read(key)?))])
+}
+
+fn committed(form: Form, action: &'static str, key: &str, at: Timestamp) -> Result<Output> {
+    let mut fields = done(form, action, key)?;
+    fields.push(("at", Cell::Number(at.get())));
+    Ok(Output::Record(fields))
 }
 
 fn read_all(form: Form, keys: &[String]) -> Result<Vec<Vec<u8>>> {
@@ -300,24 +349,21 @@ fn unexpected(form: Form, key: &str, found: Option<Bytes>) -> CtlError {
     })
 }
 
-fn deleted(start: &str, end: &str) -> Output {
+fn deleted(form: Form, range: &KeyRange) -> Output {
     Output::Record(vec![
-        ("deleted_from", Cell::Key(start.into())),
-        ("before", Cell::Key(end.into())),
+        ("deleted_from", form.cell(&range.start)),
+        ("before", form.cell(&range.end)),
     ])
 }
 
 fn one(form: Form, key: &[u8], value: Option<Bytes>) -> Result<Vec<(&'static str, Cell)>> {
-    let shown = form.write(key);
     let Some(value) = value else {
-        return Err(CtlError::not_found(format!("there is no key {shown}")));
+        return Err(CtlError::not_found(format!("there is no key {}", form.write(key))));
     };
-    Ok(vec![("key", Cell::Key(shown)), ("value", Cell::Key(form.write(&value)))])
+    Ok(vec![("key", form.cell(key)), ("value", form.cell(&value))])
 }
 
-fn many(form: Form, pairs: impl IntoIterator<Item = (Bytes, Bytes)>) -> Output {
-    let cells = pairs
-        .into_iter()
-        .map(|(key, value)| vec![Cell::Key(form.write(&key)), Cell::Key(form.write(&value))]);
-    Output::Table(Table { columns: &["key", "value"], rows: cells.collect() })
+fn many(form: Form, pairs: impl IntoIterator<Item = (Bytes, Bytes)>) -> Table {
+    let cells = pairs.into_iter().map(|(key, value)| vec![form.cell(&key), form.cell(&value)]);
+    Table { columns: &["key", "value"], rows: cells.collect() }
 }

@@ -38,12 +38,14 @@ fn run(line: &CommandLine) -> Result<Output> {
     // A backup reads several regions at the same time.
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     let runtime = runtime.map_err(|error| CtlError::system(&error))?;
-    // A script that reads JSON expects only one document.
     let is_table = line.options.output == Style::Table;
     let mut spinner = None;
     let mut progress = |report: Report| {
         if is_table {
             show_progress(&mut spinner, report);
+        } else if let Report::Warning(text) = report {
+            // A script that reads JSON expects nothing else.
+            print_error(&format!("{}\n", serde_json::json!({"warning": text})));
         }
     };
     let result = runtime.block_on(async {
@@ -70,7 +72,7 @@ fn show_progress(spinner: &mut Option<ProgressBar>, report: Report) {
             };
             spinner.get_or_insert_with(start).set_message(text);
         }
-        Report::Status(text) | Report::Notice(text) => {
+        Report::Status(text) | Report::Notice(text) | Report::Warning(text) => {
             if let Some(spinner) = spinner.take() {
                 spinner.finish_and_clear();
             }

@@ -9,11 +9,11 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use backup::Kind;
-use bytes::Bytes;
 use clap::Args;
 use tinykv_client::KeyRange;
 
 use crate::error::CtlError;
+use crate::moment::{self, Moment};
 use crate::output::{Cell, Output};
 use crate::{Form, Progress, Report, Result, Session};
 
@@ -37,6 +37,9 @@ pub struct Export {
     /// Only raw keys. They have no versions, so each is written as it was at some moment during the export.
     #[arg(long)]
     pub raw: bool,
+    /// Only the transactional keys, as they were at a time such as 2026-01-31T14:00:00+01:00, an age such as 5m, or a timestamp.
+    #[arg(long, value_name = "TIME", value_parser = moment::parse, conflicts_with = "raw")]
+    pub at: Option<Moment>,
 }
 
 /// The arguments of `import`.
@@ -50,14 +53,9 @@ pub struct Import {
 }
 
 impl Export {
-    fn range(&self, form: Form) -> Result<(Bytes, Bytes)> {
-        let read = |key: &Option<String>| form.read(key.as_deref().unwrap_or_default());
-        if self.prefix.is_some() {
-            let prefix = read(&self.prefix)?;
-            let end = KeyRange::prefix(&prefix).end;
-            return Ok((prefix.into(), end));
-        }
-        Ok((read(&self.start)?.into(), read(&self.end)?.into()))
+    fn range(&self, form: Form) -> Result<KeyRange> {
+        let [start, end] = [&self.start, &self.end].map(|key| key.as_deref().unwrap_or_default());
+        form.range(self.prefix.as_deref(), start, end)
     }
 }
 
@@ -69,17 +67,20 @@ pub(crate) async fn write(
 ) -> Result<Output> {
     let client = &session.client;
     let range = args.range(session.form)?;
-    let only = args.raw.then_some(Kind::Raw).or(args.txn.then_some(Kind::Transactional));
+    let at = session.optional_timestamp(args.at).await?;
+    // Raw keys have no earlier state, and their present one would not fit.
+    let is_txn = args.txn || at.is_some();
+    let only = args.raw.then_some(Kind::Raw).or(is_txn.then_some(Kind::Transactional));
     let progress = &mut on_terminal(progress);
     let Some(path) = &args.file else {
         // The data may go to the terminal too, where a status line would overwrite it.
         let progress = &mut |line: Report| progress(Report::Notice(line.into_text()));
-        backup::export(client, only, range, &mut io::stdout(), progress).await?;
+        backup::export(client, only, at, range, &mut io::stdout(), progress).await?;
         // The lines are the whole output.
         return Ok(Output::Text(String::new()));
     };
     let file = NewFile::create(path)?;
-    let keys = backup::export(client, only, range, &mut &file.file, progress).await?;
+    let keys = backup::export(client, only, at, range, &mut &file.file, progress).await?;
     file.complete()?;
     Ok(Output::Record(vec![("keys", Cell::Number(keys))]))
 }
@@ -106,7 +107,7 @@ pub(crate) async fn read(
 fn on_terminal(progress: Progress<'_>) -> impl FnMut(Report) + Send {
     let is_terminal = io::stderr().is_terminal();
     move |line| {
-        if is_terminal || matches!(line, Report::Notice(_)) {
+        if is_terminal || !matches!(line, Report::Status(_)) {
             progress(line);
         }
     }
@@ -165,11 +166,11 @@ mod tests {
     fn a_range_is_a_prefix_or_has_two_ends() {
         let text = |text: &str| Some(text.to_owned());
         let range = |export: Export| export.range(Form::Text).unwrap();
-        assert_eq!(range(Export::default()), ("".into(), "".into()));
+        assert_eq!(range(Export::default()), KeyRange::new("", ""));
         let prefix = Export { prefix: text("a\\x00"), ..Export::default() };
-        assert_eq!(range(prefix), ("a\0".into(), "a\u{1}".into()));
+        assert_eq!(range(prefix), KeyRange::new("a\0", "a\u{1}"));
         let ends = Export { start: text("a"), end: text("m"), ..Export::default() };
-        assert_eq!(range(ends), ("a".into(), "m".into()));
+        assert_eq!(range(ends), KeyRange::new("a", "m"));
     }
 
     #[test]

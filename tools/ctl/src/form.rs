@@ -1,4 +1,4 @@
-//! The notation of keys and values, in arguments and in the output.
+//! The notation of keys and values, in arguments and in tables. JSON has that of [`codec::text`] instead, like `export`.
 //!
 //! Keys and values are text, as far as they are printable UTF-8. A backslash starts the exceptions:
 //!
@@ -18,7 +18,10 @@
 
 use std::fmt::Write as _;
 
+use tinykv_client::KeyRange;
+
 use crate::error::CtlError;
+use crate::output::Cell;
 
 /// The notation of bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -49,6 +52,29 @@ impl Form {
                 out
             }),
         }
+    }
+
+    /// Parses a prefix, or else the two ends of a range.
+    pub(crate) fn range(
+        self,
+        prefix: Option<&str>,
+        start: &str,
+        end: &str,
+    ) -> Result<KeyRange, CtlError> {
+        Ok(match prefix {
+            Some(prefix) => KeyRange::prefix(self.read(prefix)?),
+            None => KeyRange::new(self.read(start)?, self.read(end)?),
+        })
+    }
+
+    /// Returns a key or a value for the output.
+    pub(crate) fn cell(self, bytes: &[u8]) -> Cell {
+        Cell::Key { shown: self.write(bytes), bytes: bytes.to_vec() }
+    }
+
+    /// Returns the boundary of a region for the output.
+    pub(crate) fn boundary_cell(self, boundary: &[u8]) -> Cell {
+        self.cell(codec::boundary::user_key(boundary).as_deref().unwrap_or(boundary))
     }
 
     /// Formats the boundary of a region.

@@ -32,7 +32,7 @@ pub(crate) async fn collect(
     let first = scheduler.gc_status().await?;
     let now = scheduler.timestamp().await?;
     let keep = args.keep.map_or(Duration::from_millis(first.life_time_ms), Period::get);
-    let wanted = args.safe_point.map_or(before(now, keep), Timestamp::new);
+    let wanted = session.optional_timestamp(args.safe_point).await?.unwrap_or(before(now, keep));
     if wanted > now {
         let what = format!("the safe point {wanted} is in the future; it is {now} now");
         return Err(CtlError::usage(what));

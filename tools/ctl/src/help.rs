@@ -11,7 +11,7 @@ const GROUPS: [(&str, &str); 8] = [
     ("Look at the cluster", "status stores regions region members gateways operators locks check"),
     ("Read and write keys", "get put delete scan batch-get cas add delete-range watch txn raw"),
     ("Run the servers", "setup config store rolling-restart gc safe-point"),
-    ("Back up and copy data", "backup restore export import"),
+    ("Back up and copy data", "backup restore revert export import"),
     ("Control access", "cert token proxy"),
     ("Change regions by hand", "split merge transfer-leader move-peer add-peer remove-peer"),
     ("Recover from a disaster", "offline recover inventory"),

@@ -141,8 +141,8 @@ fn row(session: &Session, lock: &LockInfo, age: Option<Period>, state: LockState
     };
     let kind = if is_pessimistic(lock) { "pessimistic" } else { "prewrite" };
     vec![
-        Cell::Key(session.form.write(&lock.key)),
-        Cell::Key(session.form.write(&lock.primary_lock)),
+        session.form.cell(&lock.key),
+        session.form.cell(&lock.primary_lock),
         Cell::Number(lock.lock_version),
         age.map_or(Cell::Empty, |age| Cell::Text(age.to_string())),
         Cell::Text(kind.to_owned()),

@@ -3,9 +3,12 @@
 use std::fmt::Write as _;
 use std::iter::once;
 
+use codec::text::{self, Text};
+use serde::ser::SerializeMap as _;
 use serde::{Serialize, Serializer};
 
 use crate::error::{CtlError, Exit};
+use crate::moment::explain_timestamps;
 
 /// The format of the output.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -18,13 +21,17 @@ pub enum Style {
 }
 
 /// A cell of a table, or the value of a field.
-#[derive(Clone, Debug, PartialEq, Serialize)]
-#[serde(untagged)]
+#[derive(Clone, Debug, PartialEq)]
 pub enum Cell {
     /// Text.
     Text(String),
-    /// A key or a value in the requested notation; it may be empty.
-    Key(String),
+    /// A key or a value; it may be empty.
+    Key {
+        /// The bytes in the requested notation, for a table.
+        shown: String,
+        /// The bytes, for JSON.
+        bytes: Vec<u8>,
+    },
     /// A number.
     Number(u64),
     /// Yes or no.
@@ -91,12 +98,12 @@ impl Output {
             (Style::Table, Output::Text(text)) => format!("{}\n", text.trim_end()),
             (Style::Json, Output::Text(text)) => {
                 let fields = [("text", Cell::Text(text.trim_end().to_owned()))];
-                json(&Object(fields.iter().cloned()))
+                json(&Object::of(fields.iter()))
             }
             (Style::Table, Output::Record(fields) | Output::Health(fields, _)) => record(fields),
             (Style::Table, Output::Table(table) | Output::Incomplete(table)) => grid(table),
             (Style::Json, Output::Record(fields) | Output::Health(fields, _)) => {
-                json(&Object(fields.iter().cloned()))
+                json(&Object::of(fields.iter()))
             }
             (Style::Json, Output::Table(table) | Output::Incomplete(table)) => json(table),
         }
@@ -105,17 +112,17 @@ impl Output {
 
 /// Formats an error, with a line feed at the end.
 pub fn render_error(error: &CtlError, style: Style) -> String {
+    let what = explain_timestamps(&error.what);
     match style {
         Style::Table => {
             let hint = error.hint.as_ref().map_or_default(|hint| format!("  {hint}\n"));
-            format!("tinykv-ctl: {}\n{hint}", error.what)
+            format!("tinykv-ctl: {what}\n{hint}")
         }
         Style::Json => {
             let hint = error.hint.clone().map_or(Cell::Empty, Cell::Text);
             let code = Cell::Number(error.exit as u64);
-            let fields =
-                [("error", Cell::Text(error.what.clone())), ("hint", hint), ("status", code)];
-            json(&Object(fields.iter().cloned()))
+            let fields = [("error", Cell::Text(what)), ("hint", hint), ("status", code)];
+            json(&Object::of(fields.iter()))
         }
     }
 }
@@ -128,8 +135,8 @@ impl Cell {
 
     fn text(&self) -> String {
         match self {
-            Cell::Key(text) if text.is_empty() => "\"\"".to_owned(),
-            Cell::Text(text) | Cell::Key(text) => text.clone(),
+            Cell::Key { shown, .. } if shown.is_empty() => "\"\"".to_owned(),
+            Cell::Text(text) | Cell::Key { shown: text, .. } => text.clone(),
             Cell::Number(number) => number.to_string(),
             Cell::Flag(flag) => if *flag { "yes" } else { "no" }.to_owned(),
             Cell::Empty => "-".to_owned(),
@@ -183,16 +190,39 @@ fn json(value: &impl Serialize) -> String {
 
 impl Serialize for Table {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_seq(self.rows.iter().map(|row| Object(self.columns.iter().zip(row))))
+        serializer.collect_seq(
+            self.rows.iter().map(|row| Object(self.columns.iter().copied().zip(row).collect())),
+        )
     }
 }
 
 /// Names and values, which JSON keeps in their order.
-struct Object<I>(I);
+pub(crate) struct Object<'a>(pub(crate) Vec<(&'a str, &'a Cell)>);
 
-impl<K: Serialize, V: Serialize, I: Iterator<Item = (K, V)> + Clone> Serialize for Object<I> {
+impl<'a> Object<'a> {
+    pub(crate) fn of(fields: impl Iterator<Item = &'a (&'static str, Cell)>) -> Self {
+        Object(fields.map(|(name, cell)| (*name, cell)).collect())
+    }
+}
+
+impl Serialize for Object<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_map(self.0.clone())
+        let mut map = serializer.serialize_map(Some(self.0.len()))?;
+        for &(name, cell) in &self.0 {
+            match cell {
+                Cell::Text(text) => map.serialize_entry(name, text),
+                // This is the notation of `export`, so that the same fields never mean other bytes.
+                Cell::Key { bytes, .. } => match text::encode(bytes) {
+                    Text::Plain(text) => map.serialize_entry(name, text),
+                    Text::Base64(base64) => map.serialize_entry(&format!("{name}_base64"), &base64),
+                },
+                Cell::Number(number) => map.serialize_entry(name, number),
+                Cell::Flag(flag) => map.serialize_entry(name, flag),
+                Cell::Empty => map.serialize_entry(name, &()),
+                Cell::Table(table) => map.serialize_entry(name, table),
+            }?;
+        }
+        map.end()
     }
 }
 
@@ -217,7 +247,7 @@ mod tests {
         };
         Output::Record(vec![
             ("region", Cell::Number(2)),
-            ("start", Cell::Key(String::new())),
+            ("start", crate::Form::Text.cell(b"")),
             ("is up", Cell::Flag(true)),
             ("peers", Cell::Table(peers)),
         ])
@@ -252,6 +282,16 @@ mod tests {
         let text = Output::Text("as it is".to_owned());
         assert_eq!(text.render(Style::Table), "as it is\n");
         assert_eq!(text.render(Style::Json), "{\n  \"text\": \"as it is\"\n}\n");
+    }
+
+    #[test]
+    fn json_has_keys_and_values_as_export_has_them() {
+        for form in [crate::Form::Text, crate::Form::Hex] {
+            let pair =
+                Output::Record(vec![("key", form.cell(b"a\\\"\n")), ("value", form.cell(b"\xff"))]);
+            let found: serde_json::Value = serde_json::from_str(&pair.render(Style::Json)).unwrap();
+            assert_eq!(found, serde_json::json!({"key": "a\\\"\n", "value_base64": "_w=="}));
+        }
     }
 
     #[test]

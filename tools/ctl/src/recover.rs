@@ -130,8 +130,8 @@ fn recovered(regions: &[Recovered], form: Form) -> Table {
     let row = |of: &Recovered| {
         vec![
             Cell::Number(of.region.id),
-            Cell::Key(form.boundary(&of.region.start_key)),
-            Cell::Key(form.boundary(&of.region.end_key)),
+            form.boundary_cell(&of.region.start_key),
+            form.boundary_cell(&of.region.end_key),
             Cell::Text(list(&of.missing)),
             Cell::Number(of.kept.get()),
             Cell::Text(list(&of.removed)),
@@ -170,9 +170,11 @@ fn installing(regions: &[(RegionId, StoreId)]) -> Table {
 
 fn gaps(gaps: &[Gap], form: Form) -> Table {
     let row = |gap: &Gap| {
-        let start = form.boundary(&gap.start);
-        let end = form.boundary(&gap.end);
-        vec![Cell::Key(start), Cell::Key(end), Cell::Number(gap.taken_by.get())]
+        vec![
+            form.boundary_cell(&gap.start),
+            form.boundary_cell(&gap.end),
+            Cell::Number(gap.taken_by.get()),
+        ]
     };
     Table { columns: &["start", "end", "now_in_region"], rows: gaps.iter().map(row).collect() }
 }

@@ -10,15 +10,16 @@ use rpc::Cluster as _;
 use slog::{Discard, Logger, o};
 use tinykv_client::{Client, Config, Timestamp, Transaction};
 
-use crate::args::{Command, CommandLine, Files, Moment, Options};
+use crate::args::{Command, CommandLine, Files, Options};
 use crate::data::Data;
 use crate::error::CtlError;
 use crate::form::Form;
+use crate::moment::Moment;
 use crate::output::{Output, Style};
 use crate::{
     Progress, Result, backup, certificates, change, check, data, export, garbage, gateways,
-    inventory, locks, members, offline, proxy, recover, rolling_restart, safe_point, settings,
-    setup, show, status, store, token, watch,
+    inventory, locks, members, offline, proxy, recover, revert, rolling_restart, safe_point,
+    settings, setup, show, status, store, token, watch,
 };
 
 /// The timeout for connecting to a scheduler. A running scheduler responds immediately.
@@ -36,6 +37,8 @@ pub struct Session {
     pub(crate) form: Form,
     pub(crate) style: Style,
     pub(crate) files: Files,
+    /// The options that choose the cluster and the notation.
+    arguments: Vec<String>,
 }
 
 impl Session {
@@ -64,7 +67,13 @@ impl Session {
                 "check that a scheduler runs at {scheduler}, or name another one with --scheduler"
             ))
         })?;
-        Ok(Session { client, form: options.form, style: options.output, files })
+        Ok(Session {
+            client,
+            form: options.form,
+            style: options.output,
+            files,
+            arguments: options.to_arguments(),
+        })
     }
 
     /// Runs a command. `progress` gets lines about the progress of long commands.
@@ -81,8 +90,9 @@ impl Session {
         &self,
         txn: &'a mut Transaction,
         args: &'a Data,
+        progress: Progress<'a>,
     ) -> BoxedFuture<'a, Output> {
-        Box::pin(data::within(self.form, txn, args))
+        Box::pin(data::within(self.form, txn, args, progress))
     }
 
     /// Commits an open transaction. Returns its commit timestamp, if it has written anything.
@@ -92,8 +102,8 @@ impl Session {
 
     async fn execute(&self, command: &Command, progress: Progress<'_>) -> Result<Output> {
         match command {
-            Command::Raw(args) => data::raw(self, args).await,
-            Command::Keys(args) | Command::Txn(args) => data::txn(self, args).await,
+            Command::Raw(args) => data::raw(self, args, progress).await,
+            Command::Keys(args) | Command::Txn(args) => data::txn(self, args, progress).await,
             Command::Watch(args) => watch::run(self, args).await,
             Command::Regions(regions) => show::regions(self, regions).await,
             Command::Region(region) => show::region(self, region).await,
@@ -118,6 +128,7 @@ impl Session {
             Command::SafePoint(command) => safe_point::run(self, command).await,
             Command::Backup(args) => backup::save(self, args, progress).await,
             Command::Restore(args) if !args.check => backup::restore(self, args, progress).await,
+            Command::Revert(args) => revert::run(self, args, progress).await,
             Command::Export(args) => export::write(self, args, progress).await,
             Command::Import(args) => export::read(self, args, progress).await,
             Command::Proxy(args) => proxy::run(self, *args, progress).await,
@@ -137,6 +148,21 @@ impl Session {
             Moment::Timestamp(timestamp) => Ok(Timestamp::new(timestamp)),
             Moment::TimeOfDay(wall_ms) => Ok(self.client.scheduler().timestamp_at(wall_ms).await?),
         }
+    }
+
+    pub(crate) async fn optional_timestamp(
+        &self,
+        moment: Option<Moment>,
+    ) -> Result<Option<Timestamp>> {
+        let Some(moment) = moment else { return Ok(None) };
+        self.timestamp_of(moment).await.map(Some)
+    }
+
+    /// Returns a command for the same cluster, which the user can paste into a shell.
+    pub(crate) fn command_line(&self, arguments: &[&str]) -> String {
+        let options = self.arguments.iter().map(String::as_str);
+        let words = ["tinykv-ctl"].into_iter().chain(options).chain(arguments.iter().copied());
+        shlex::try_join(words).expect("an argument has no zero byte")
     }
 
     /// Returns the client of the cluster.
@@ -219,6 +245,7 @@ impl Session {
             | Command::SafePoint(_)
             | Command::Backup(_)
             | Command::Restore(_)
+            | Command::Revert(_)
             | Command::Export(_)
             | Command::Import(_)
             | Command::Proxy(_) => None,

@@ -58,8 +58,8 @@ pub(crate) fn table_of_regions(form: Form, regions: Vec<RegionAndLeader>) -> Out
     let row = |RegionAndLeader { region, leader }| {
         vec![
             Cell::Number(region.id),
-            Cell::Key(form.boundary(&region.start_key)),
-            Cell::Key(form.boundary(&region.end_key)),
+            form.boundary_cell(&region.start_key),
+            form.boundary_cell(&region.end_key),
             leader.map_or(Cell::Empty, |peer| Cell::Number(peer.store_id)),
             Cell::Text(stores_of(&region, ",")),
             Cell::Number(region.epoch().version),
@@ -115,8 +115,8 @@ pub(crate) async fn region(session: &Session, args: &Region) -> Result<Output> {
     let epoch = region.epoch();
     Ok(Output::Record(vec![
         ("region", Cell::Number(region.id)),
-        ("start", Cell::Key(session.form.boundary(&region.start_key))),
-        ("end", Cell::Key(session.form.boundary(&region.end_key))),
+        ("start", session.form.boundary_cell(&region.start_key)),
+        ("end", session.form.boundary_cell(&region.end_key)),
         ("version", Cell::Number(epoch.version)),
         ("conf_ver", Cell::Number(epoch.conf_ver)),
         ("leader", leader.map_or(Cell::Empty, |peer| Cell::Number(peer.store_id))),

@@ -3,13 +3,12 @@
 use std::fmt::Write as _;
 use std::io::{Write as _, stdout};
 
+use bytes::Bytes;
 use clap::Args;
-use serde_json::json;
-use tinykv_client::Event;
-use tinykv_client::KeyRange;
+use tinykv_client::{Event, KeyRange, Timestamp};
 
-use crate::args::{Moment, parse_timestamp};
-use crate::output::{Output, Style};
+use crate::moment::{self, Moment};
+use crate::output::{Cell, Object, Output, Style, Table};
 use crate::{BoxedFuture, Form, Result, Session};
 
 /// The arguments of `watch`.
@@ -24,8 +23,8 @@ pub struct Watch {
     /// End key of a range, exclusive.
     #[arg(long, value_name = "KEY", default_value = "", conflicts_with = "prefix")]
     end: String,
-    /// Print the changes after this timestamp, or after a time such as 2026-01-31T14:00:00Z [default: now].
-    #[arg(long, value_name = "TIMESTAMP", value_parser = parse_timestamp)]
+    /// Print the changes after a time such as 2026-01-31T14:00:00+01:00, an age such as 5m, or a timestamp [default: now].
+    #[arg(long, value_name = "TIME", value_parser = moment::parse)]
     since: Option<Moment>,
 }
 
@@ -38,9 +37,14 @@ impl Watch {
     /// Starts the watch.
     pub async fn open(&self, session: &Session) -> Result<Lines> {
         let Session { client, form, style, .. } = session;
+        let now = client.timestamp().await?;
         let since = match self.since {
+            None => now,
+            // The cluster may not have run at that time. Timestamps are never behind the clock, so this one misses nothing.
+            Some(since @ Moment::TimeOfDay(wall_ms)) if wall_ms < now.physical_ms() => {
+                session.timestamp_of(since).await.unwrap_or(Timestamp::from_physical_ms(wall_ms))
+            }
             Some(since) => session.timestamp_of(since).await?,
-            None => client.timestamp().await?,
         };
         let watch = if self.prefix.is_empty() {
             client.watch(form.read(&self.start)?..form.read(&self.end)?, since)
@@ -68,17 +72,25 @@ impl Lines {
         let mut text = String::new();
         while text.is_empty() {
             let Event { at, changes } = self.watch.recv().await?;
-            let changes = changes.iter().map(|(key, value)| {
-                (self.form.write(key), value.as_ref().map(|value| self.form.write(value)))
-            });
             if self.style == Style::Json {
-                let changes: Vec<_> =
-                    changes.map(|(key, value)| json!({"key": key, "value": value})).collect();
-                return Ok(json!({"at": at.get(), "changes": changes}).to_string() + "\n");
+                let row = |(key, value): &(Bytes, Option<Bytes>)| {
+                    vec![
+                        self.form.cell(key),
+                        value.as_ref().map_or(Cell::Empty, |it| self.form.cell(it)),
+                    ]
+                };
+                let changes =
+                    Table { columns: &["key", "value"], rows: changes.iter().map(row).collect() };
+                let fields = [("at", Cell::Number(at.get())), ("changes", Cell::Table(changes))];
+                let line = serde_json::to_string(&Object::of(fields.iter()));
+                return Ok(line.expect("cells are text and numbers") + "\n");
             }
-            for (key, value) in changes {
+            for (key, value) in changes.iter() {
+                let key = self.form.write(key);
                 let _ = match value {
-                    Some(value) => writeln!(text, "{at}  put     {key}  {value}"),
+                    Some(value) => {
+                        writeln!(text, "{at}  put     {key}  {}", self.form.write(value))
+                    }
                     None => writeln!(text, "{at}  delete  {key}"),
                 };
             }

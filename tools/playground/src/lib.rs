@@ -274,7 +274,8 @@ async fn execute(
 ) -> Result<(), PlaygroundError> {
     let text = match input {
         Input::Ctl(Command::Txn(data)) if let Some(txn) = txn => {
-            session.run_within(txn, &data).await?.render(Style::Table)
+            let progress = &mut |line: ctl::Report| print(&line.into_text());
+            session.run_within(txn, &data, progress).await?.render(Style::Table)
         }
         Input::Ctl(command) => command::run(session, &command).await?,
         Input::Begin if txn.is_some() => return Err(PlaygroundError::OpenTransaction),

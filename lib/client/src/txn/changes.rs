@@ -6,6 +6,8 @@ use proto::tinykvext::{KeyChange, ScanChangesRequest, ScanChangesResponse};
 use rpc::keys::{encode, first_key};
 
 use super::Snapshot;
+use super::validate::check_ranges;
+use crate::KeyRange;
 use crate::into_bytes::IntoBytes;
 use proto::Timestamp;
 use rpc::Environment;
@@ -46,6 +48,22 @@ impl Snapshot {
         let (response, next) = scan_changes(&self.requests, request).await?;
         let changes = response.changes.into_iter().map(into_pair).collect();
         Ok(ChangesPage { changes, next })
+    }
+
+    /// Returns whether a range delete after this snapshot may have removed keys of a range. A scan would just miss them.
+    ///
+    /// # Errors
+    ///
+    /// Fails only for the [general causes](crate#errors).
+    pub async fn has_range_delete(&self, range: KeyRange) -> Result<bool> {
+        let check = async |operation: &mut Operation| {
+            let ranges = vec![range.clone()];
+            match check_ranges(&self.requests, operation, ranges, self.version()).await {
+                Err(Cause::RolledBack(_)) => Ok(true),
+                checked => checked.map(|()| false),
+            }
+        };
+        self.requests.run("look for range deletes", check).await
     }
 }
 

@@ -113,7 +113,17 @@ pub(crate) async fn check_history<E: Environment>(
     since: Timestamp,
 ) -> Result<(), Cause> {
     let ranges = keys.into_iter().map(|key| KeyRange { end: after(&key), start: key }).collect();
+    check_ranges(requests, &mut requests.operation("commit"), ranges, since).await
+}
+
+/// Like [`check_history`], for sorted ranges.
+pub(super) async fn check_ranges<E: Environment>(
+    requests: &Requests<E>,
+    operation: &mut Operation,
+    ranges: Vec<KeyRange>,
+    since: Timestamp,
+) -> Result<(), Cause> {
     let reads = Reads { ranges, version: since, start_ts: Timestamp::ZERO };
     // No commit and no lock matters up to the timestamp zero.
-    reads.validate(requests, &mut requests.operation("commit"), Timestamp::ZERO).await
+    reads.validate(requests, operation, Timestamp::ZERO).await
 }

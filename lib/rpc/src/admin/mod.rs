@@ -186,8 +186,12 @@ impl Admin {
 
     /// Collects the [`Losses`] from every region's leader, because the scheduler learns of a recovery only later.
     pub async fn losses(&self) -> Result<Losses> {
+        self.losses_between(Bytes::new(), b"").await
+    }
+
+    /// Like [`losses`](Self::losses), for the regions that overlap a range. Its bounds are encoded as those of regions are.
+    pub async fn losses_between(&self, mut start: Bytes, end: &[u8]) -> Result<Losses> {
         let mut losses = Losses::default();
-        let mut start = Bytes::new();
         // For each region counted so far, the sum before it was added.
         let mut sums = BTreeMap::new();
         loop {
@@ -204,7 +208,7 @@ impl Admin {
             losses.range_deletes = before + count;
             losses.range_deleted_at = losses.range_deleted_at.max(deleted_at);
             losses.recovery = region.epoch().generation().max(losses.recovery);
-            if region.end_key.is_empty() {
+            if proto::region::ends_within(end, &region.end_key) {
                 return Ok(losses);
             }
             start = region.end_key.clone();

@@ -395,9 +395,9 @@ func TestARestoreDropsLeasesAndCompacts(t *testing.T) {
 		t.Errorf("a watcher from before the restore: %v", response)
 	}
 
-	f.cluster.MustCtl("restore", incremental, "--into-existing")
+	f.cluster.MustCtl("revert", "--prefix=", "--to-backup", full, "--yes")
 	if f.count("mutex") != 1 {
-		t.Error("a restore has taken a lock from its holder")
+		t.Error("a revert has taken a lock from its holder")
 	}
 }
 

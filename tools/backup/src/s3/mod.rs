@@ -15,6 +15,7 @@ mod lock;
 mod upload;
 
 use std::io::{self, ErrorKind};
+use std::ops::Range;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
@@ -137,6 +138,11 @@ impl Files for Bucket {
     fn read(&self, file: &Path) -> io::Result<Bytes> {
         let key = self.key(file)?;
         self.wait(async { self.store.get(&key).await?.bytes().await })
+    }
+
+    fn read_part(&self, file: &Path, part: Range<u64>) -> io::Result<Bytes> {
+        let key = self.key(file)?;
+        self.wait(self.store.get_range(&key, part))
     }
 
     fn create(&self, file: &Path) -> io::Result<Box<dyn NewFile>> {

@@ -159,7 +159,9 @@ impl Cluster {
             .valid(time.wall_ms / 1000)
             .find(|point| point.timestamp <= safe_point.get());
         let held_by = match (point, gc.progress.living) {
-            (Some(point), _) => format!("the service safe point {} of {}", point.name, point.owner),
+            (Some(point), _) => {
+                format!("{} (service safe point {})", rpc::lease::purpose(&point.name), point.name)
+            }
             _ if !gc.error.is_empty() => "an error; run `tinykv-ctl gc` to see it".to_owned(),
             (None, Some(start)) => format!("a lock of the transaction {start}"),
             (None, None) => String::new(),
