@@ -126,7 +126,7 @@ async fn missing_history_is_not_taken_for_an_empty_prefix() {
     cluster.ctl("backup monday").success();
     let yesterday = Timestamp::from_physical_ms(before.physical_ms() - 86_400_000);
     let too_early = format!("revert --prefix users/ --to {yesterday} --yes");
-    assert_fails(&cluster.ctl(&too_early), &["did not exist yet"]);
+    assert_fails(&cluster.ctl(&too_early), &["had no keys at all"]);
     // A range delete of other keys in the same region is no obstacle.
     cluster.ctl("delete-range --prefix orders/ --yes").success();
     cluster.ctl(&format!("revert --prefix users/ --to {before}")).success();
@@ -135,8 +135,8 @@ async fn missing_history_is_not_taken_for_an_empty_prefix() {
     cluster.ctl("delete-range --prefix users/ --yes").success();
     client.put("users/new", "stays").await.unwrap();
     let revert = format!("revert --prefix users/ --to {before} --yes");
-    assert_fails(&cluster.ctl(&revert), &["was deleted", "Z)", "--to-backup"]);
-    assert_fails(&cluster.ctl(&format!("export --at {before}")), &["was deleted"]);
+    assert_fails(&cluster.ctl(&revert), &["may have been deleted", "Z)", "--to-backup"]);
+    assert_fails(&cluster.ctl(&format!("export --at {before}")), &["may have been deleted"]);
     assert_eq!(client.get("users/new").await.unwrap().unwrap().value, "stays");
 
     cluster.ctl("gc --keep 0s").success();

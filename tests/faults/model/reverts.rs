@@ -52,8 +52,9 @@ impl Fixture<'_> {
             let at = *self.rng.pick(&self.timestamps).unwrap();
             let is_lost =
                 at < self.safe_point || at <= self.before_range_delete.max(self.before_recovery);
+            let was_empty = self.states[&at].keys().all(|key| matches!(key, Key::Raw(_)));
             let cases = ["revert: to a time", "revert: rejects lost history"];
-            (format!("--to {at}"), self.states[&at].clone(), is_lost, cases)
+            (format!("--to {at}"), self.states[&at].clone(), is_lost || was_empty, cases)
         };
         let line = format!("revert --prefix={prefix} {target} --yes");
         let has_succeeded = self.ctl(&line).finish().await.is_some();

@@ -43,7 +43,8 @@ pub async fn export(
     let write = async {
         // The limit on service safe points may be reached. A short export of the present needs none.
         if let Some(history) = &history {
-            history.check_beginning(safe_point?).await?;
+            history.check_safe_point(safe_point?)?;
+            history.check_choice(&range).await?;
         }
         marker::check_none_at(client, timestamp).await?;
         let mut keys = 0;

@@ -25,18 +25,22 @@ pub(crate) struct History {
 }
 
 impl History {
-    /// Fails if the history begins below the safe point that the scheduler has returned, or before the cluster did.
-    pub(crate) async fn check_beginning(&self, safe_point: Timestamp) -> Result<()> {
-        if safe_point > self.since {
-            return Err(self.lost(&format!("the garbage collection has reached {safe_point}")));
+    /// Fails if the safe point that the scheduler has returned is past the history.
+    pub(crate) fn check_safe_point(&self, safe_point: Timestamp) -> Result<()> {
+        if safe_point <= self.since {
+            return Ok(());
         }
-        // A restored cluster looks empty at the timestamps of its predecessor. The scheduler also forgets some times at which it
-        // did run, so neither sign is enough by itself.
-        let is_unknown =
-            self.client.scheduler().timestamp_at(self.since.physical_ms()).await.is_err();
-        let snapshot = self.client.snapshot(self.since);
-        if is_unknown && snapshot.scan(..).keys_only().limit(1).await?.is_empty() {
-            return Err(self.lost("this cluster did not exist yet"));
+        Err(self.lost(&format!("the garbage collection has reached {safe_point}")))
+    }
+
+    /// Fails unless a time that the user has chosen has a state. A restore brings no history along, so a restored cluster
+    /// looks empty at all timestamps of its predecessor.
+    pub(crate) async fn check_choice(&self, keys: &KeyRange) -> Result<()> {
+        self.check(keys).await?;
+        // An error, such as a lock, says nothing against the time. If it matters, the scan of the keys meets it again.
+        let first = self.client.snapshot(self.since).scan(..).keys_only().limit(1).await;
+        if first.is_ok_and(|pairs| pairs.is_empty()) {
+            return Err(self.lost("this cluster had no keys at all yet, as before a restore"));
         }
         Ok(())
     }
@@ -50,7 +54,7 @@ impl History {
         let snapshot = self.client.snapshot(self.since);
         if self.since < deleted_at && snapshot.has_range_delete(keys.clone()).await? {
             return Err(self.lost(&format!(
-                "a range with some of these keys was deleted, at {deleted_at} or before"
+                "a range with some of these keys may have been deleted, at {deleted_at} or before"
             )));
         }
         if losses.recovery == 0 {

@@ -206,12 +206,7 @@ impl Revert {
             let what = format!("cannot hold the garbage collection back: {error}");
             Error::rejected(what, "see `tinykv-ctl status` and `tinykv-ctl safe-point list`, and run the revert again")
         })?;
-        if let Err(error) = self.history.check_beginning(safe_point).await {
-            if matches!(error, Error::Rejected { .. }) {
-                self.service_safe_point.clone().release().await;
-            }
-            return Err(error);
-        }
+        self.history.check_safe_point(safe_point)?;
         self.renewal = self.service_safe_point.clone().renew(period);
         Ok(())
     }
@@ -221,6 +216,9 @@ impl Revert {
         // Half of a restore is no state to return to, and the rest of a running one would overwrite the revert.
         marker::check_none_at(&self.client, self.history.since).await?;
         marker::check_absent(&self.client).await?;
+        if self.links.is_empty() {
+            self.history.check_choice(&self.range).await?;
+        }
         self.pass(Pass::Preview, progress).await
     }
 
@@ -244,6 +242,8 @@ impl Revert {
     /// Writes the keys of a prepared revert. After an error, GC stays held back.
     pub async fn run(mut self, progress: Progress<'_>) -> Result<Difference> {
         let difference = self.pass(Pass::Write, progress).await?;
+        // A range delete may have come between the check of a chunk and its commit.
+        self.history.check(&self.range).await?;
         self.renewal.shutdown().await;
         // After a long revert, the next round of GC would otherwise remove the state that undoes it. If this request fails,
         // GC is only held back for longer.
@@ -276,7 +276,7 @@ impl Revert {
         let mut rest = self.range.clone();
         loop {
             let chunk = next_chunk(&mut rest, &mut seen, &mut earlier).await?;
-            difference.extend(self.revert_chunk(&chunk, pass).await?);
+            difference.extend(self.revert_chunk(&chunk, pass, progress).await?);
             if chunk.is_last {
                 return Ok(difference);
             }
@@ -293,7 +293,12 @@ impl Revert {
     }
 
     /// Reverts a chunk in one transaction. A key that causes a conflict is left out of the next attempt, so the attempts end.
-    async fn revert_chunk(&self, chunk: &Chunk, pass: Pass) -> Result<Difference> {
+    async fn revert_chunk(
+        &self,
+        chunk: &Chunk,
+        pass: Pass,
+        progress: Progress<'_>,
+    ) -> Result<Difference> {
         let begin = Instant::now();
         loop {
             let attempt = async {
@@ -308,7 +313,14 @@ impl Revert {
             };
             match attempt.await {
                 Err(Error::Cluster(error))
-                    if may_retry(&error) && begin.elapsed() < UNAVAILABLE_TIMEOUT => {}
+                    if may_retry(&error) && begin.elapsed() < UNAVAILABLE_TIMEOUT =>
+                {
+                    // A conflict is over at once, but a lock may stay for long, and each attempt writes the whole chunk.
+                    if begin.elapsed() >= PROGRESS_EVERY {
+                        progress(Report::Status(format!("waiting: {error}")));
+                        tokio::time::sleep(PROGRESS_EVERY).await;
+                    }
+                }
                 done => return done,
             }
         }
@@ -355,19 +367,25 @@ fn is_ordinary(key: &[u8]) -> bool {
     !key.starts_with(RESERVED_PREFIX) && key != marker::KEY
 }
 
+/// Copies bytes out of a block of a backup. They would keep that block in memory, with large values that a later backup has
+/// overwritten, and that the size of a chunk does not count.
+fn detached(bytes: &[u8]) -> Bytes {
+    Bytes::copy_from_slice(bytes)
+}
+
 /// Takes a chunk from the beginning of `rest`.
 async fn next_chunk(rest: &mut KeyRange, seen: &mut Sorted, earlier: &mut Sorted) -> Result<Chunk> {
     let mut rows = BTreeMap::new();
     let mut bytes = 0;
     while let Some(key) = seen.peek().await?.into_iter().chain(earlier.peek().await?).min() {
-        let row = Row { seen: seen.take(&key), earlier: earlier.take(&key) };
+        let row =
+            Row { seen: seen.take(&key), earlier: earlier.take(&key).as_deref().map(detached) };
         if !is_ordinary(&key) {
             continue;
         }
         bytes += key.len()
             + [&row.seen, &row.earlier].into_iter().flatten().map(Bytes::len).sum::<usize>();
-        // The key may be a slice of a block whose large values have been overwritten, and are not counted.
-        rows.insert(Bytes::copy_from_slice(&key), row);
+        rows.insert(detached(&key), row);
         if rows.len() == CHUNK_ROWS || bytes >= CHUNK_BYTES {
             let end = after(&key);
             let start = std::mem::replace(&mut rest.start, end.clone());

@@ -56,6 +56,9 @@ impl Snapshot {
     ///
     /// Fails only for the [general causes](crate#errors).
     pub async fn has_range_delete(&self, range: KeyRange) -> Result<bool> {
+        if !is_before_end(&range.start, &range.end) {
+            return Ok(false);
+        }
         let check = async |operation: &mut Operation| {
             let ranges = vec![range.clone()];
             match check_ranges(&self.requests, operation, ranges, self.version()).await {
