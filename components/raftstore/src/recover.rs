@@ -139,68 +139,115 @@ pub fn recover(
     writes: bool,
 ) -> Result<Recovery> {
     let survivors = Survivors::load(stores)?;
-    let epoch = survivors.next_epoch(now);
-    let (mut winners, gaps) = survivors.divide_keys()?;
-    let mut found = Recovery { regions: survivors.replicas.len(), ..Recovery::default() };
-    // The scheduler's ids never come near this number.
-    let mut next_id = epoch.version;
-    let mut restarts = Vec::new();
-    let mut merged = BTreeSet::new();
-    for (id, replicas) in &survivors.replicas {
-        let won = winners.remove(id).unwrap_or_default();
-        if !won.values().any(|won| won.keeps_id) {
-            merged.insert(*id);
+    let plan = Plan::new(&survivors, now)?;
+    if writes && plan.installing.is_empty() {
+        plan.execute()?;
+    }
+    Ok(plan.describe())
+}
+
+/// What a recovery does. Making the plan writes nothing.
+struct Plan<'a> {
+    survivors: &'a Survivors<'a>,
+    /// The epoch of all regions that restart.
+    epoch: RegionEpoch,
+    /// The ranges of which no replica is left.
+    gaps: Vec<Region>,
+    /// All replicas of the regions that restart or disappear.
+    changed: Vec<&'a Replica>,
+    /// Those of them whose data stays.
+    kept: Vec<Kept<'a>>,
+    /// The regions whose first key goes to another region, as after a merge.
+    merged: BTreeSet<RegionId>,
+    /// The replicas that have lost their data to a corrupt snapshot, and are in the way.
+    corrupt: Vec<&'a Install>,
+    /// The replicas that must first finish their snapshot. While there are any, the plan cannot be executed.
+    installing: Vec<(RegionId, StoreId)>,
+}
+
+impl<'a> Plan<'a> {
+    fn new(survivors: &'a Survivors<'a>, now: Duration) -> Result<Self> {
+        let epoch = survivors.next_epoch(now);
+        let (mut winners, gaps) = survivors.divide_keys()?;
+        // The scheduler's ids never come near this number.
+        let mut next_id = epoch.version;
+        let mut changed = Vec::new();
+        let mut all_kept = Vec::new();
+        let mut merged = BTreeSet::new();
+        for (id, replicas) in &survivors.replicas {
+            let won = winners.remove(id).unwrap_or_default();
+            if !won.values().any(|won| won.keeps_id) {
+                merged.insert(*id);
+            }
+            let kept = won.into_values().map(|won| Kept::new(won, &mut next_id));
+            let kept = kept.collect::<Result<Vec<_>>>()?;
+            // An intact region elects a leader by itself, and loses nothing that way.
+            if !survivors.is_intact(replicas, &kept) {
+                changed.extend(replicas);
+                all_kept.extend(kept);
+            }
         }
-        let kept = won.into_values().map(|won| Kept::new(won, &mut next_id));
-        let kept = kept.collect::<Result<Vec<_>>>()?;
-        if !survivors.is_intact(replicas, &kept) {
-            restarts.push((replicas, kept));
+
+        // A replica in the middle of a snapshot has no usable data now, but will overwrite its range when its store starts.
+        let mut corrupt = Vec::new();
+        let mut installing = Vec::new();
+        for install in &survivors.installs {
+            let Install { store, region, applying, .. } = install;
+            let mut ranges = changed.iter().map(|it| &it.region).chain(&gaps);
+            let is_affected =
+                ranges.any(|it| it.overlaps(&applying.clear_start, &applying.clear_end));
+            if applying.is_corrupt {
+                corrupt.extend(is_affected.then_some(install));
+            } else if is_affected || !survivors.has_majority(region) {
+                installing.push((region.region_id(), *store));
+            }
         }
+        Ok(Plan { survivors, epoch, gaps, changed, kept: all_kept, merged, corrupt, installing })
     }
-    let changed = || restarts.iter().flat_map(|(replicas, _)| replicas.iter());
-    let kept = || restarts.iter().flat_map(|(_, kept)| kept);
-    let mut corrupt = Vec::new();
-    for Install { store, own, region, applying } in &survivors.installs {
-        let mut ranges = changed().map(|it| &it.region).chain(&gaps);
-        let is_affected = ranges.any(|it| it.overlaps(&applying.clear_start, &applying.clear_end));
-        if applying.is_corrupt {
-            corrupt.extend(is_affected.then_some((*own, region)));
-        } else if is_affected || !survivors.has_majority(region) {
-            found.installing.push((region.region_id(), *store));
+
+    fn describe(self) -> Recovery {
+        let Plan { survivors, epoch, installing, .. } = self;
+        let mut found =
+            Recovery { regions: survivors.replicas.len(), installing, ..Recovery::default() };
+        // The snapshots may change which replica is the newest, so the rest of the plan would be misleading.
+        if !found.installing.is_empty() {
+            return found;
         }
+        for kept in &self.kept {
+            found
+                .recovered
+                .extend(kept.parts.iter().map(|part| survivors.describe(kept, part, epoch)));
+        }
+        found.recovered.sort_by_key(|it| it.region.id);
+        for gap in self.gaps {
+            let taker = found.recovered.iter().find(|it| it.region.contains(&gap.start_key));
+            let Region { start_key: start, end_key: end, .. } = gap;
+            found.gaps.extend(taker.map(|it| Gap { start, end, taken_by: it.region.region_id() }));
+        }
+        found
     }
-    if !found.installing.is_empty() {
-        return Ok(found);
-    }
-    for kept in kept() {
-        found.recovered.extend(kept.parts.iter().map(|part| survivors.describe(kept, part, epoch)));
-    }
-    found.recovered.sort_by_key(|it| it.region.id);
-    for gap in &gaps {
-        let taker = found.recovered.iter().find(|it| it.region.contains(&gap.start_key));
-        let start = gap.start_key.clone();
-        let end = gap.end_key.clone();
-        found.gaps.extend(taker.map(|it| Gap { start, end, taken_by: it.region.region_id() }));
-    }
-    if writes {
-        for (own, region) in corrupt {
-            survivors.remove(own, region)?;
+
+    /// Writes the stores, in an order after each step of which a new plan can go on.
+    fn execute(&self) -> Result<()> {
+        let survivors = self.survivors;
+        for install in &self.corrupt {
+            survivors.remove(install.own, &install.region)?;
         }
         // The sources of merges come first. Next to a recovered target, the next run could mistake them for an overlap.
-        let is_merged = |replica: &Replica| merged.contains(&replica.region.region_id());
-        for replica in changed().filter(|it| is_merged(it)) {
-            if !kept().any(|kept| kept.replica.has_data_of(replica)) {
+        let is_merged = |replica: &Replica| self.merged.contains(&replica.region.region_id());
+        for replica in self.changed.iter().filter(|it| is_merged(it)) {
+            if !self.kept.iter().any(|kept| kept.replica.has_data_of(replica)) {
                 survivors.remove(replica.own, &replica.region)?;
             }
         }
-        let (sources, others): (Vec<_>, Vec<_>) = kept().partition(|kept| is_merged(kept.replica));
-        sources
-            .into_iter()
-            .chain(others)
-            .try_for_each(|kept| survivors.restart(kept, &gaps, epoch))?;
-        kept().try_for_each(|kept| survivors.remove_others(kept, epoch))?;
+        let (sources, others): (Vec<_>, Vec<_>) =
+            self.kept.iter().partition(|kept| is_merged(kept.replica));
+        for kept in sources.into_iter().chain(others) {
+            survivors.restart(kept, &self.gaps, self.epoch)?;
+        }
+        // The older replicas go last, so that no key is ever without one.
+        self.kept.iter().try_for_each(|kept| survivors.remove_others(kept, self.epoch))
     }
-    Ok(found)
 }
 
 /// A replica on a surviving store.
