@@ -28,6 +28,10 @@ use crate::output::print;
 const SMALL_REGIONS: [&str; 2] =
     ["raftstore.region-size-split=16MiB", "raftstore.region-size-max=24MiB"];
 
+/// The same settings in the environment.
+const REGION_VARIABLES: [&str; 2] =
+    ["TINYKV_RAFTSTORE_REGION_SIZE_SPLIT", "TINYKV_RAFTSTORE_REGION_SIZE_MAX"];
+
 /// The polling interval for a server.
 pub(crate) const INTERVAL: Duration = Duration::from_millis(50);
 
@@ -259,7 +263,10 @@ impl Cluster {
     ) -> Result<(), PlaygroundError> {
         let data = data_dir(number);
         let encryption = &self.certificates.store_settings;
-        let settings = FAST_HEARTBEATS.into_iter().chain(SMALL_REGIONS);
+        // A flag would override the user's variables. The two sizes depend on each other, so either one turns both off.
+        let has_own_sizes = REGION_VARIABLES.iter().any(|name| std::env::var_os(name).is_some());
+        let sizes = SMALL_REGIONS.into_iter().filter(|_| !has_own_sizes);
+        let settings = FAST_HEARTBEATS.into_iter().chain(sizes);
         let settings = settings.chain(encryption.iter().map(String::as_str));
         let zone =
             self.line.zones.map(|zones| format!("labels=zone=z{}", (number - 1) % zones + 1));
