@@ -19,11 +19,13 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("rpc", &["security", "proto", "codec", "util-core"]),
     ("tinykv-client", &["rpc", "proto", "codec", "util-core"]),
     ("etcd-layer", &["tinykv-client", "proto", "util-core"]),
-    ("health", &["rpc", "security", "proto", "codec", "util"]),
+    ("fitness", &["rpc", "security", "proto", "util"]),
+    ("health", &["fitness", "rpc", "security", "proto", "codec", "util"]),
     (
         "gateway",
         &[
             "etcd-layer",
+            "fitness",
             "health",
             "tinykv-client",
             "rpc",
@@ -50,7 +52,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "raftstore",
             "storage",
             "coprocessor",
-            "health",
+            "fitness",
             "rpc",
             "tinykv-client",
             "server-common",
@@ -59,7 +61,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ),
     (
         "scheduler",
-        &["health", "rpc", "security", "engine", "codec", "server-common", "proto", "util"],
+        &["fitness", "rpc", "security", "engine", "codec", "server-common", "proto", "util"],
     ),
     ("backup", &["etcd-layer", "tinykv-client", "rpc", "codec", "proto", "security", "util"]),
     ("launcher", &[]),

@@ -14,6 +14,9 @@
 //!                 respond                       creates errorpb errors, kvrpcpb errors and gRPC status codes
 //! ```
 //!
+//! A member reaches its scheduler through `cluster`, and other stores through [`transport`]. `disk` keeps the disk from filling up
+//! or hanging, `damage` handles corrupt files, and `background` has the loops for GC, expiry and waiting requests.
+//!
 //! # Start and stop
 //!
 //! A node starts its parts in this order: directory, engines, scheduler, regions, gRPC server. It logs
@@ -21,33 +24,21 @@
 //! new requests, finishes those in progress, and closes the engines. A second signal stops the process immediately.
 //! This loses no acknowledged write.
 
-mod address;
+mod background;
 mod cluster;
 pub mod config;
-mod cpu;
 mod damage;
 mod disk;
 pub mod error;
-mod expiry;
-mod fitness;
-mod gc_worker;
-mod hot;
-mod identity;
-mod labels;
-mod machine;
 mod member;
-mod metadata_copy;
 pub mod metrics;
 pub mod node;
-pub mod recovery;
-mod reserve;
 pub mod respond;
 pub mod service;
 mod standalone;
 mod status;
 #[cfg(test)]
 mod tests;
-mod timestamps;
 pub mod transport;
-mod waits;
-mod watchdog;
+
+pub use crate::cluster::locks::ClusterRecovery;

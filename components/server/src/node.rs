@@ -28,20 +28,21 @@ use util::metrics::Registry;
 use util::shutdown::{Stop, Stopping};
 use util::worker::{Alarm, Worker};
 
-use crate::address;
-use crate::cluster::{ClusterClient, ClusterView, Description};
+use crate::background::waits;
+use crate::cluster::{ClusterClient, ClusterView};
 use crate::config::Config;
+use crate::config::address;
+use crate::config::machine::Machine;
 use crate::damage::{StoreDamage, Verdict};
 use crate::disk::Disk;
+use crate::disk::reserve::Reserve;
+use crate::disk::watchdog::Watchdog;
 use crate::error::NodeError;
-use crate::machine::Machine;
+use crate::member::Description;
 use crate::member::{ClusterContext, Member};
-use crate::reserve::Reserve;
 use crate::service::{BlockingPool, Service, StoreHandle, bounded};
 use crate::standalone;
 use crate::status::{self, NodeStatus};
-use crate::waits;
-use crate::watchdog::Watchdog;
 
 /// The HTTP/2 settings of a node.
 pub const TRANSPORT: Transport =
@@ -292,7 +293,12 @@ fn start_kv(config: &Config, backend: &Backend, runtime: &Handle, log: &Logger) 
     runtime.spawn(waits::run(Arc::clone(&kv), backend.in_cluster()));
     if let Some(store) = backend.store() {
         let period = config.reclaim_period.get();
-        runtime.spawn(crate::expiry::run(Arc::clone(&kv), store.router, period, log.clone()));
+        runtime.spawn(crate::background::expiry::run(
+            Arc::clone(&kv),
+            store.router,
+            period,
+            log.clone(),
+        ));
     }
     kv
 }

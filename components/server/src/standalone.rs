@@ -10,9 +10,9 @@ use util::metrics::Registry;
 use util::worker::{Alarm, Worker};
 
 use crate::config::Config;
+use crate::disk::watchdog::Watched;
 use crate::error::NodeError;
 use crate::status;
-use crate::watchdog::Watched;
 
 /// Maximum number of writes that wait for a sync. Further writes are rejected as *busy*.
 const WRITES_WAITING_MAX: usize = 8192;
@@ -40,6 +40,7 @@ pub(crate) fn open(
         membership: None,
         disk,
     };
+    // Writes without Raft would make the replicas in this directory differ from the others.
     if raftstore::state::store_ident(&*engine)?.is_some() {
         return Err(NodeError::BelongsToCluster { path: config.path.clone() });
     }

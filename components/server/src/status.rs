@@ -71,7 +71,7 @@ impl NodeStatus {
         let limits = LimitMetrics::new(registry);
         let backend = OnceLock::new();
         let own = [ProblemKind::ReplicasDamaged, ProblemKind::RequestsTimeOut];
-        let problems = [&own[..], &health::fitness::PROBLEMS].concat();
+        let problems = [&own[..], &fitness::PROBLEMS].concat();
         let diagnostics = Diagnostics::new(Arc::new(SystemClock), &problems, registry);
         diagnostics.watch_certificate(security.clone());
         NodeStatus {

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use health::fitness::{Link, Links};
+use fitness::{Link, Links};
 use parking_lot::Mutex;
 use proto::tinykvext::Gateway;
 use rpc::{SchedulerClient, dial};

@@ -11,7 +11,6 @@
 mod assess;
 mod cluster;
 mod damage;
-pub mod fitness;
 mod garbage;
 mod gateways;
 mod maintenance;

@@ -10,10 +10,10 @@ use security::Security;
 
 use crate::assess::{Assessment, Level, assessment};
 use crate::cluster::{Cluster, StoreState};
-use crate::fitness::Fitness;
 use crate::gateways::Gateway;
 use crate::schedulers;
 use crate::words::list;
+use fitness::Fitness;
 
 /// The connections to the servers, by their addresses.
 #[derive(Default)]

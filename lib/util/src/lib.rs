@@ -28,6 +28,7 @@ pub mod flags;
 pub mod log;
 pub mod metrics;
 pub mod progress;
+pub mod rate;
 pub mod reply;
 pub mod settings;
 pub mod shutdown;

@@ -3,10 +3,9 @@
 //! A backup reads as fast as it can, unless it has a limit. With a limit it also uses smaller pages, because the
 //! requests of other clients queue behind a large one.
 
-use std::time::Duration;
-
-use parking_lot::Mutex;
-use tokio::time::{Instant, sleep_until};
+use util::clock::{Clock as _, SystemClock};
+use util::rate::RateLimiter;
+use util::units::ByteSize;
 
 use crate::pages::PAGE_BYTES;
 
@@ -14,17 +13,16 @@ use crate::pages::PAGE_BYTES;
 const PAGE_MIN: usize = 64 << 10;
 
 /// The concurrency and the rate of reads.
-#[derive(Debug)]
 pub(crate) struct Throttle {
     /// Bytes per second over all readers, or `None` without a limit.
     limit: Option<u64>,
-    /// The earliest time at which the next read stays within the rate limit.
-    free: Mutex<Instant>,
+    limiter: Option<RateLimiter>,
 }
 
 impl Throttle {
     pub(crate) fn new(limit: Option<u64>) -> Self {
-        Throttle { limit: limit.filter(|limit| *limit > 0), free: Mutex::new(Instant::now()) }
+        let limit = limit.filter(|limit| *limit > 0);
+        Throttle { limit, limiter: limit.map(ByteSize::new).map(RateLimiter::new) }
     }
 
     pub(crate) fn is_limited(&self) -> bool {
@@ -44,19 +42,18 @@ impl Throttle {
 
     /// Accounts for bytes that were read, and sleeps to stay within the rate limit.
     pub(crate) async fn consume(&self, bytes: usize) {
-        let Some(limit) = self.limit else { return };
-        let price = Duration::from_micros((bytes as u64).saturating_mul(1_000_000) / limit);
-        let until = {
-            let mut free = self.free.lock();
-            *free = (*free).max(Instant::now()) + price;
-            *free
-        };
-        sleep_until(until).await;
+        if let Some(limiter) = &self.limiter {
+            tokio::time::sleep(limiter.reserve(bytes, SystemClock.now()).end).await;
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use tokio::time::Instant;
+
     use super::*;
 
     #[tokio::test]

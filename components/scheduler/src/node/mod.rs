@@ -197,10 +197,11 @@ impl Running {
         let url = advertised_url(config, addr);
         let registry = Registry::new("tinyscheduler");
         let limiter = limits::limiter(&config.limits);
-        let problems = [&monitor::PROBLEMS[..], &health::fitness::PROBLEMS].concat();
+        let problems = [&monitor::PROBLEMS[..], &fitness::PROBLEMS].concat();
         let diagnostics = Diagnostics::new(Arc::clone(&environment.clock), &problems, &registry);
 
         let logger = &environment.logger;
+        // Opening the metadata may wait for other schedulers. Meanwhile the port already says what this one is waiting for.
         let service = LIMITS.apply(diagnostics.server(), &limiter);
         let starting =
             Starting::serve(TRANSPORT.server(), &listener, service, &security, &limiter, logger)?;

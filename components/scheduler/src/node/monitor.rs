@@ -1,11 +1,11 @@
-//! Polls the other servers for their clocks, and runs the [probes](health::fitness) of this scheduler.
+//! Polls the other servers for their clocks, and runs the [probes](::fitness) of this scheduler.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use health::fitness::Link;
+use fitness::Link;
 use proto::tinykvext::{MemberState, ProblemKind, ServerInfoResponse, ServerProblem};
 use rpc::diagnostics::ServerClient;
 use rpc::dial;

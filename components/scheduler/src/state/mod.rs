@@ -14,7 +14,7 @@ pub mod metrics;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use health::fitness::Prober;
+use fitness::Prober;
 use parking_lot::{Mutex, MutexGuard};
 use proto::schedulerpb::{ExpiryTime, RegionHeartbeatResponse, ResponseHeader, Timestamp};
 use proto::tinykvext::Token;

@@ -1,17 +1,16 @@
-//! How a store talks to its scheduler.
+//! A store as a client of its own cluster.
 //!
 //! | type | purpose |
 //! |---|---|
 //! | [`ClusterClient`] | the connections, and the runtime to which they belong |
 //! | [`ClusterView`] | what the store learns from the scheduler, and the one loop that asks for it |
-//! | [`SchedulerAdapter`] | the requests and heartbeats of `raftstore`, to which it adds the store's [`Description`] |
+//! | [`CommitTimestamps`](timestamps::CommitTimestamps) | the timestamps of the commits that the store decides |
+//! | [`ClusterRecovery`](locks::ClusterRecovery) | access to other regions, to resolve locks |
 
-mod adapter;
 mod client;
-mod description;
+pub(crate) mod locks;
+pub(crate) mod timestamps;
 mod view;
 
-pub(crate) use self::adapter::SchedulerAdapter;
 pub(crate) use self::client::ClusterClient;
-pub(crate) use self::description::Description;
 pub(crate) use self::view::ClusterView;

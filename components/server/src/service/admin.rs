@@ -234,6 +234,7 @@ impl TinyKvExt for Service {
             }
             return Ok(Response::new(response));
         }
+        // No peer runs, but the disk may still have a tombstone.
         let mut response = RegionStateResponse::default();
         match raftstore::state::region_state(&*self.store()?.kv, id) {
             Ok(Some(state)) => (response.region, response.peer_state) = (state.region, state.state),

@@ -34,6 +34,7 @@ const STATUS_POLICY: RpcPolicy = RpcPolicy { no_slot: Some(too_many_rpcs), ..POL
 /// and acquires the slot. It rejects a request without a permit.
 pub fn bounded<S>(service: S, limiter: Arc<Limiter>) -> Bounded<S> {
     Bounded::new(service, move |path, quota| match path {
+        // Clients must not be able to use up the streams that replication needs.
         "/tinykvpb.TinyKv/Raft"
         | "/tinykvext.TinyKvExt/BatchRaft"
         | "/tinykvpb.TinyKv/Snapshot" => {

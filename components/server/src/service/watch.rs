@@ -47,6 +47,7 @@ impl Handler for ScanChangesRequest {
         let budget = ResponseMemory::new(permit);
         let context = RequestContext::new(&region, &budget);
         let _scans = permit.begin_scan().await;
+        // A watch asks for all versions, and an incremental backup for the last one of each key.
         let found = if self.all_versions {
             service.kv.watches().changes(context, scan).await?
         } else {

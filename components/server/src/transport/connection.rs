@@ -169,8 +169,8 @@ mod tests {
     use super::*;
     use crate::metrics::StreamMetrics;
     use crate::transport::queue::{QUEUE_BYTES, QUEUE_MESSAGES};
-    use crate::transport::rate_limiter::RateLimiter;
     use crate::transport::{AddressFuture, Resolver};
+    use util::rate::RateLimiter;
 
     /// Never finds an address.
     struct Unresolved;

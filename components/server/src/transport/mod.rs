@@ -14,7 +14,6 @@
 mod connection;
 mod cut_off;
 mod queue;
-mod rate_limiter;
 mod record;
 mod snapshot;
 
@@ -31,6 +30,7 @@ use raftstore::{Router, Transport, Unsent};
 use security::Security;
 use slog::Logger;
 use tokio::runtime::Handle;
+use util::rate::RateLimiter;
 use util::units::ByteSize;
 
 use crate::disk::Disk;
@@ -38,7 +38,6 @@ use crate::metrics::StreamMetrics;
 
 use connection::Connection;
 pub(crate) use cut_off::CutOff;
-pub(crate) use rate_limiter::RateLimiter;
 pub use record::MessageTrace;
 
 /// The key of the cluster id in the metadata of a stream between stores.

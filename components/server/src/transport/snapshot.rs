@@ -16,6 +16,8 @@ use tokio::time::Instant;
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 
 use super::connection::with_cluster;
+use util::clock::{Clock as _, SystemClock};
+
 use super::{Shared, TransportError};
 
 /// Maximum number of chunks that are read from disk and not sent yet.
@@ -86,7 +88,10 @@ async fn send_files(
         let mut reported = Instant::now();
         while let Some(chunk) = chunks.recv().await {
             let bytes = chunk.data.len();
-            shared.rate_limiter.acquire(bytes).await;
+            let wait = shared.rate_limiter.reserve(bytes, SystemClock.now()).start;
+            if !wait.is_zero() {
+                tokio::time::sleep(wait).await;
+            }
             shared.metrics.snapshot_bytes.inc_by(bytes as u64);
             if to_stream.send(chunk).await.is_err() {
                 break;

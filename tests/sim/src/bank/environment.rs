@@ -16,7 +16,7 @@ use proto::StoreId;
 use proto::metapb::{Peer, Region};
 use raftstore::Router;
 use scheduler::cluster::waits::WaitForGraph;
-use server::recovery::ClusterRecovery;
+use server::ClusterRecovery;
 use server::service::Service;
 use slog::{Discard, Logger, o};
 use storage::{Kv, Limits, Replicated, WAIT_TICK};

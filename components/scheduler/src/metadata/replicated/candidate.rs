@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | cannot write | is not elected | is replaced when its lease ends |
 //! | reads corrupt metadata | does not campaign | steps down |
-//! | is [unfit](health::fitness) | lets fitter ones go first | resigns, if another one has been better for a while |
+//! | is [unfit](::fitness) | lets fitter ones go first | resigns, if another one has been better for a while |
 //! | does not know the time of day | lets the others go first | continues by its monotonic clock |
 
 use std::collections::BTreeMap;
@@ -111,6 +111,7 @@ impl<E: Etcd> Candidate<E> {
             Some(_) if succession.give_way(now) => self.resign("it is unfit").await,
             Some(_) => {}
             None => {
+                // Each write of the leader changes the term's record, and restarts the wait. So this needs no clock of another machine.
                 seen.take_if(|(term, _)| *term != snapshot.term);
                 let (_, since) = seen.get_or_insert_with(|| (snapshot.term.clone(), now));
                 let wait = snapshot.lease().saturating_add(self.wait_for_clocks(&loaded));

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use health::fitness::Fitness;
+use fitness::Fitness;
 use prost::Message as _;
 use proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest};
 use proto::tinykvext::FitnessReport;

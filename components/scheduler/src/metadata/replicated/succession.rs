@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use health::fitness::Fitness;
+use fitness::Fitness;
 use proto::tinykvext::FitnessReport;
 use util::clock::Instant;
 

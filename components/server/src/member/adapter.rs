@@ -19,7 +19,8 @@ use tinykv_client::error::Cause;
 use util::reply::Reply;
 use util::shutdown::Stopping;
 
-use super::{ClusterClient, Description};
+use super::description::Description;
+use crate::cluster::ClusterClient;
 
 pub(crate) struct SchedulerAdapter {
     client: Arc<ClusterClient>,
@@ -38,6 +39,7 @@ impl SchedulerAdapter {
         stopping: &Stopping,
         log: &Logger,
     ) -> Arc<Self> {
+        // The regions need this adapter to start, so their router is set only afterwards.
         let router: Arc<Mutex<Option<Router>>> = Arc::default();
         let heartbeats = {
             let _inside = client.runtime().enter();

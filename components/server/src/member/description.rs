@@ -8,12 +8,12 @@ use proto::metapb::Store;
 use proto::schedulerpb::StoreStats;
 use util::clock::{Clock as _, SystemClock};
 
+use super::cpu::CpuMeter;
+use super::hot::Heat;
 use crate::config::Config;
-use crate::cpu::CpuMeter;
+use crate::config::labels::Labels;
 use crate::damage::StoreDamage;
 use crate::disk::Disk;
-use crate::hot::Heat;
-use crate::labels::Labels;
 
 pub(crate) struct Description {
     labels: Labels,

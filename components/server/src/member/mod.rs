@@ -4,6 +4,15 @@
 //! port after that, so the store can serve the first request. Before it stops, it transfers its leaders to other
 //! stores, so that no region has to wait for an election.
 
+mod adapter;
+mod context;
+mod cpu;
+mod description;
+mod fitness;
+mod hot;
+mod identity;
+mod metadata_copy;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +24,6 @@ use raftstore::{
     Admin, Command, CommandResult, Header, Node, ReadDelegate, Router, SchedulerClient, Setup,
 };
 use rpc::Cluster as _;
-use server_common::{Diagnostics, Failure};
 use slog::{Logger, info, warn};
 use storage::{GcWorker, Replicated};
 use tokio::runtime::Handle;
@@ -23,25 +31,27 @@ use tokio::sync::watch;
 use util::Rng;
 use util::clock::{Clock, SystemClock};
 use util::metrics::Registry;
+use util::rate::RateLimiter;
 use util::reply::Reply;
-use util::shutdown::Stopping;
 use util::worker::{Alarm, Thread};
 
-use crate::cluster::{ClusterClient, ClusterView, Description, SchedulerAdapter};
+use self::adapter::SchedulerAdapter;
+pub(crate) use self::context::ClusterContext;
+pub(crate) use self::description::Description;
+use self::fitness::Probes;
+use self::hot::HeatWorker;
+use self::identity::Renewer;
+use self::metadata_copy::Copier;
+use crate::cluster::locks::ClusterRecovery;
+use crate::cluster::timestamps::CommitTimestamps;
+use crate::cluster::{ClusterClient, ClusterView};
 use crate::config::Config;
-use crate::damage::{Inspector, StoreDamage};
-use crate::disk::Disk;
+use crate::damage::Inspector;
 use crate::error::NodeError;
-use crate::fitness::Probes;
-use crate::hot::HeatWorker;
-use crate::identity::{self, Renewer};
-use crate::metadata_copy::Copier;
 use crate::metrics::StreamMetrics;
-use crate::recovery::ClusterRecovery;
 use crate::service::StoreHandle;
 use crate::status;
-use crate::timestamps::CommitTimestamps;
-use crate::transport::{self, CutOff, GrpcTransport, RateLimiter, Resolver};
+use crate::transport::{self, CutOff, GrpcTransport, Resolver};
 
 /// How long the transfer of all leaders may take.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -51,22 +61,6 @@ const TRANSFER_CHECK_PERIOD: Duration = Duration::from_millis(50);
 
 /// The shortest pause between two copies of the scheduler's metadata, and between two renewals of the epoch.
 const RENEWAL_PERIOD_MIN: Duration = Duration::from_secs(1);
-
-/// The dependencies of a store that joins its cluster.
-pub(crate) struct ClusterContext<'a> {
-    /// The address for other stores and clients.
-    pub(crate) address: &'a str,
-    pub(crate) client: &'a Arc<ClusterClient>,
-    pub(crate) view: Arc<ClusterView>,
-    pub(crate) description: Arc<Description>,
-    pub(crate) disk: &'a Arc<Disk>,
-    pub(crate) damage: &'a Arc<StoreDamage>,
-    pub(crate) diagnostics: &'a Diagnostics,
-    pub(crate) failure: &'a Arc<Failure>,
-    pub(crate) stopping: &'a Stopping,
-    /// The runtime for connections to other stores.
-    pub(crate) runtime: &'a Handle,
-}
 
 /// A running store of a cluster.
 pub(crate) struct Member {
@@ -340,11 +334,12 @@ impl PeriodicTasks {
             };
             client.run_until_closed(async {
                 tokio::join!(
-                    crate::gc_worker::run(self.gc_worker, &view, &log),
+                    crate::background::gc::run(self.gc_worker, &view, &log),
                     self.heat_worker.run(&client.scheduler, &description.heat),
                     renewals,
                 );
             });
+            // After a failure, it is not certain that the store has stopped acknowledging entries.
             if failure.reason().is_none() {
                 self.renewer.close(&client);
             }

@@ -11,6 +11,9 @@
 //! not almost full. It always accepts reads, deletes, commits and rollbacks, and the engines free the space of deleted
 //! keys. So that these can be committed, a full store still appends the newest entries if its region needs that.
 
+pub(crate) mod reserve;
+pub(crate) mod watchdog;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,5 +1,9 @@
 //! The settings of a node. [`server_common::arguments`] reads them from flags, files and environment variables.
 
+pub(crate) mod address;
+pub(crate) mod labels;
+pub(crate) mod machine;
+
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
@@ -8,9 +12,8 @@ use server_common::arguments::{FlagValue, SecurityFlags};
 use server_common::listen_address;
 use util::units::{ByteSize, Period};
 
-use crate::labels::Labels;
-
-use crate::machine::Machine;
+use self::labels::Labels;
+use self::machine::Machine;
 
 /// Maximum size of a gRPC message: the largest value with its key and the other fields. Go TinyKV has the
 /// same limit.

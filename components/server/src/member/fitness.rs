@@ -1,4 +1,4 @@
-//! Runs the [probes](health::fitness) of a store, and tells its regions the verdict.
+//! Runs the [probes](::fitness) of a store, and tells its regions the verdict.
 //!
 //! The probes have a thread of their own, and their connections belong to the runtime of the scheduler's client. So the
 //! requests of clients do not delay them.
@@ -7,17 +7,17 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use engine::Layout;
-use health::fitness::{Fitness, Link, Prober};
+use fitness::{Fitness, Link, Prober};
 use proto::metapb::{Store, StoreState};
 use proto::tinykvext::ServerInfoResponse;
 use raftstore::{Node, Router};
 use slog::Logger;
 use util::clock::SystemClock;
 
+use super::context::ClusterContext;
 use crate::cluster::{ClusterClient, ClusterView};
 use crate::config::Config;
 use crate::damage::StoreDamage;
-use crate::member::ClusterContext;
 
 /// The peers of a store are this many stores before it and after it, in a ring of all stores. So the cost of the probes
 /// does not grow with the cluster.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use util::clock::Clock;
 
-use super::{PAUSE_MAX, TICK};
+use crate::{PAUSE_MAX, TICK};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Timing {

@@ -14,9 +14,9 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{sleep, timeout};
 use util::clock::SystemClock;
 
-use super::TICK;
-use super::attempts::{Outcome, Timing, repeat};
-use super::table::{self, Kind, Row};
+use crate::TICK;
+use crate::attempts::{Outcome, Timing, repeat};
+use crate::table::{self, Kind, Row};
 
 /// A link is cut when its probe has been failing for this long.
 const CUT_AFTER: Duration = Duration::from_secs(2);
