@@ -70,6 +70,7 @@ fn read_body(kind: MessageType, wire: eraftpb::Message) -> Result<Body> {
             let snapshot =
                 wire.snapshot.ok_or(Error::Malformed("a snapshot message without a snapshot"))?;
             let covered = Position::of_snapshot(&snapshot);
+            // The core trusts these numbers, so a snapshot that no correct leader can send is rejected here.
             require(covered.index > 0 && covered.term > 0, "an empty snapshot")?;
             require(covered.index <= NUMBER_MAX, "a number is out of range")?;
             require(covered.term <= wire.term, "a snapshot from a later term")?;
@@ -198,6 +199,7 @@ fn write_body(wire: &mut eraftpb::Message, body: Body) -> MessageType {
         }
         Body::HeartbeatResponse { round, is_installing, lease_duration } => {
             wire.context = write_round(round);
+            // The course's wire has no fields for these two, so they take fields that this message does not use.
             wire.reject = is_installing;
             wire.index = lease_duration;
             MessageType::MsgHeartbeatResponse

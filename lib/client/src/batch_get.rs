@@ -70,6 +70,7 @@ impl Raw {
                         found.extend(response.pairs.into_iter().map(|pair| (pair.key, pair.value)));
                     }
                     Ok(None) => {}
+                    // The response may have been too large, so try fewer keys.
                     Err(Cause::Rejected(_)) if count > 1 => most = count.div_ceil(4),
                     Err(cause) => return Err(cause),
                 }
@@ -133,6 +134,7 @@ impl<E: Environment> Snapshot<E> {
                 else {
                     continue;
                 };
+                // The response may have been too large, so try fewer keys.
                 if is_rejected(&response.pairs) && count > 1 {
                     most = count.div_ceil(4);
                     continue;

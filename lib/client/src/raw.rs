@@ -231,6 +231,7 @@ impl Raw {
     async fn read_page(&self, scan: &mut Position) -> Result<Pairs> {
         let read = async |operation: &mut Operation| {
             let mut found = Vec::new();
+            // A region may have no key in the range, but an empty page would end the scan.
             while found.is_empty() && scan.has_more() {
                 let limit = scan.page;
                 let route = if scan.is_reverse {

@@ -322,6 +322,7 @@ impl Peer {
         {
             return;
         }
+        // A lease is renewed far more often than a region changes, so the copy of the region is shared.
         let region = match &self.published {
             Some(known) if *known.region == *self.region() => Arc::clone(&known.region),
             Some(_) | None => Arc::new(self.region().clone()),

@@ -41,6 +41,7 @@ pub(crate) fn replica_progress(peer: &Peer, context: &Context) -> Option<Replica
         ..ReplicaProgress::default()
     };
     if peer.is_leader() {
+        // The receiver needs only the members, and keys can be long.
         let no_key = bytes::Bytes::new;
         progress.region = Some(Region { start_key: no_key(), end_key: no_key(), ..region.clone() });
         progress.due_index = due_index(peer);

@@ -261,6 +261,7 @@ impl Storage for PeerStorage {
         let mut bytes = 0;
         let mut is_valid = cursor.seek_to_first().map_err(Self::failed)?;
         for index in low..high {
+            // A cursor would silently pass over a hole in the log.
             let found = is_valid.then(|| keys::index_of_entry(cursor.key())).flatten();
             if found != Some(index) {
                 return Err(Self::failed(format!("entry {index} is not in the log")));

@@ -97,6 +97,7 @@ impl Hibernation {
         for id in std::mem::take(&mut self.awake) {
             let Some(peer) = peers.get_mut(id) else { continue };
             if context.ticks.hibernate_after.is_some() {
+                // A hibernated peer gets no heartbeats, so it relies on the pings between stores to notice a failure.
                 let own = context.store.get();
                 for other in peer.region().peers.iter().filter(|other| other.store_id != own) {
                     context.liveness.watch(other.on_store());

@@ -129,6 +129,7 @@ impl RegionWorker {
             }
             RegionTask::Install(applying) => self.install(&applying)?,
             RegionTask::DeleteLog { region, end } => {
+                // The entries are deleted later, so that one sync of the kv engine covers many requests.
                 let known = self.log_gc_ends.entry(region).or_default();
                 *known = end.max(*known);
             }

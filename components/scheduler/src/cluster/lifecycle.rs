@@ -55,6 +55,7 @@ impl Cluster {
                 Err(reject(format!("store {id} is drained for maintenance; resume it first")))
             }
             StoreChange::Remove => {
+                // A repeated request must succeed, although the checks may fail by now.
                 if !store.is_offline() {
                     self.check_removal(store, now)?;
                 }
@@ -116,6 +117,7 @@ impl Cluster {
                  other stores can take replicas; start another store first"
             )));
         }
+        // Enough stores may exist, and a region still depend on one that is failing.
         let endangered = |region: &&RegionInfo| !self.view(now).may_add_peer(region);
         self.regions.on_store(id).find(endangered).map_or(Ok(()), |region| {
             let reliable = self.view(now).reliable_stores(region);

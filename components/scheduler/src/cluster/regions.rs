@@ -237,6 +237,7 @@ impl Regions {
         let replicas = region.meta.voters().count();
         let count = self.replicas.get_mut(&replicas).expect("every region is counted");
         *count -= 1;
+        // The first entry of this map must be the fewest replicas that some region has.
         if *count == 0 {
             self.replicas.remove(&replicas);
         }

@@ -247,6 +247,7 @@ impl Controller {
             self.end(region.id(), OperatorStatus::Cancel, view.now);
             return None;
         }
+        // A command can be lost, and a leader ignores one that it cannot execute yet. So it is repeated until its step is done.
         let pause = match step {
             Step::TransferLeader { .. } | Step::Merge { .. } | Step::Split { .. } => {
                 REPEAT_TRANSFER

@@ -152,6 +152,7 @@ impl Coordinator {
     pub fn tick(&mut self, mut tick: TickContext<'_>, now: Instant) -> Vec<Command> {
         let mut commands = tick.controller.resend(tick.cluster.view(now));
         tick.cancel_obsolete_repairs(now, &mut commands);
+        // Repairs come before the balancers, because a region can have only one operator.
         if now >= self.patrol_due {
             self.patrol_due = now + tick.config.patrol_region_interval.get();
             self.patrol(&mut tick, now, &mut commands);

@@ -123,6 +123,7 @@ impl Context<'_> {
         if self.view.crowding(target) > self.view.crowding(source) {
             return Err("replicas of its left neighbour share a zone or a host; try again later");
         }
+        // Two regions can merge only on the same stores, so the source's replicas first move to those of the target.
         let [surplus, missing] = self.view.differences(source, target);
         let mut removals = surplus.into_iter().map(|store| Step::RemovePeer { store });
         let mut steps = Vec::new();

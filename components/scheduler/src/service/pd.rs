@@ -108,6 +108,7 @@ fn query(state: &State, request: &QueryRegionRequest) -> Result<QueryRegionRespo
         let before: Vec<u64> = prev_keys.iter().map(|key| note(regions.before(key))).collect();
         Ok((at, before))
     })?;
+    // The regions are copied only here, after the lock of the core is released.
     let entries = found.into_iter().map(|(key, region)| {
         let leader = region.leader.or_else(|| probable_leader(state, &region.meta));
         let value = RegionResponse { region: Some(region.meta.clone()), leader };

@@ -49,6 +49,7 @@ impl Service {
         lookup: Lookup<'_>,
     ) -> RpcResult<GetRegionResponse> {
         self.check(header)?;
+        // After a split or an election, the region's heartbeat is usually on its way. Waiting for it saves the client a failed attempt.
         let mut waited = Duration::ZERO;
         loop {
             let mut must_exist = false;

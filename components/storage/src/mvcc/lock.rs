@@ -71,6 +71,7 @@ impl Lock {
         let mut out = Vec::with_capacity(self.primary.len() + EXTENSION + value_bytes + TAIL);
         let mut kind = self.kind.to_byte();
         out.extend_from_slice(&self.primary);
+        // The record is parsed from its end, so each length follows its data. Without the optional parts, it is the course's format.
         if self.is_async || !self.min_commit_ts.is_zero() || self.txn_size != 0 {
             kind |= HAS_EXTENSION;
             for key in secondaries {

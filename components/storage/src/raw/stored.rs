@@ -263,6 +263,7 @@ impl ReadPhase for ScanPhase {
                 visited += 1;
                 let (key, stored) = cursor.entry();
                 if !has_expired(stored, *now_ms) {
+                    // The header stays even without the value, because it has the time at which the key expires.
                     let value = if scan.key_only { expiry::header(stored) } else { stored };
                     size.add(key, value)?;
                     page.add(key, decode(value).0);

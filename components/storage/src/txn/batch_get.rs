@@ -67,6 +67,7 @@ impl ReadPhase for BatchGet {
                     page.add(key, &value);
                     Row::Value { key: key.clone(), value }
                 }
+                // A lock fails only its own key, so that the client can resolve all locks of the batch at once.
                 Err(error) => match error.as_key_error() {
                     Some(KeyError::Locked(locked)) => Row::Locked(locked.clone()),
                     Some(_) | None => return Err(error),

@@ -58,6 +58,7 @@ impl ReadPhase for Count {
         let mut size = ResponseSize::new(&view.limits, view.budget);
         let mut counted = Counted::default();
         for steps in 1_usize.. {
+            // A full page takes one more step, to find the key at which the next page begins.
             let is_full = steps > CHANGES_PAGE_KEYS || counted.locked.len() == LOCKS_MAX;
             match scanner.step_ref()? {
                 StepRef::Row { key, .. } if is_full => {

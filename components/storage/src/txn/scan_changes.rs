@@ -236,6 +236,7 @@ impl ScanChanges {
                     break;
                 }
             }
+            // The cursor moves from new to old, but a watcher needs the oldest changes first. So the newest ones wait for the next request.
             if records.len() > VERSIONS_MAX
                 && let Some((newest_ts, _)) = records.pop_back()
             {

@@ -49,6 +49,7 @@ impl<E: Environment> Client<E> {
                 .until(deadline, pin!(self.send(&mut operation, atomic, &mut request)))
                 .await;
             if operation.is_unknown() {
+                // Sending the operation again could execute it twice, so the client first finds out what became of this attempt.
                 let id = std::mem::take(&mut request.id).into();
                 let mut outcome = Box::pin(self.find_outcome(atomic, id));
                 match requests.until(deadline, outcome.as_mut()).await {

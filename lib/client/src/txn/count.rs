@@ -30,6 +30,7 @@ impl<E: Environment> Snapshot<E> {
                 let (response, region) = self.requests.send(operation, &start, &request).await?;
                 check_key_error(response.error)?;
                 let mut count = response.count;
+                // The store cannot tell whether a locked key exists. A get resolves the lock.
                 for key in response.locked_keys {
                     let entry = self.try_get(operation, key, Versions::Without).await?;
                     count += u64::from(entry.is_some());

@@ -30,6 +30,7 @@ impl RaftWorker {
                 }
             }
             Completion::Destroyed { region, peer } => {
+                // The store may already have a newer peer of the same region, which must stay.
                 if self.peers.get(region).is_some_and(|known| known.own() == peer) {
                     self.remove_peer(region);
                 } else {

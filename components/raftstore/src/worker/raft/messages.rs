@@ -49,6 +49,7 @@ impl RaftWorker {
             }
             PeerMsg::Status(reply) => {
                 let status = self.peers.get(id).map(|peer| Box::new(peer.status(&self.context)));
+                // Asking for the status must not wake a hibernated peer, so this does not mark it dirty.
                 reply.respond(PeerStatusResult(status));
                 return Ok(());
             }

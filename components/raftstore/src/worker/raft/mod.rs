@@ -243,6 +243,7 @@ impl RaftWorker {
 
     /// Offers the tasks to the other workers, and cancels those that are dropped.
     fn schedule_tasks(&mut self) {
+        // Whoever waits for a dropped task must learn of that, or would never ask again.
         for task in self.dispatcher.offer(&mut self.out) {
             match task {
                 RegionTask::BuildSnapshot(region) => {

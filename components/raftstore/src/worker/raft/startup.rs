@@ -93,6 +93,7 @@ impl RaftWorker {
     fn load(&mut self) -> Result<()> {
         let applying_states = state::applying_states(&*self.context.engines.kv)?;
         for (id, state) in state::region_states(&*self.context.engines.kv)? {
+            // The data of such a region is half replaced. Its peer is created below, where the snapshot is installed again.
             if applying_states.contains_key(&id) {
                 continue;
             }

@@ -155,6 +155,7 @@ impl Cluster {
     /// Returns the state of the garbage collection. `physical` is the TSO's physical time.
     pub fn gc_status(&self, config: &Config, time: Time, physical: u64) -> GcStatusResponse {
         let Cluster { gc, safe_point, service_safe_points, .. } = self;
+        // A service safe point is to blame only once the safe point has reached it.
         let point = service_safe_points
             .valid(time.wall_ms / 1000)
             .find(|point| point.timestamp <= safe_point.get());

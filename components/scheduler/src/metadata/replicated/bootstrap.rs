@@ -111,6 +111,7 @@ impl Bootstrap {
         check_identity(config, &directory.join(IDENTITY))?;
         if config.force_new_cluster {
             check_is_last(config).await?;
+            // The timestamps must jump ahead after a forced start, even if this process crashes before it has done that.
             fs::File::create(directory.join(FORCED))?;
             fs::File::open(&directory)?.sync_all()?;
             command.arg("--force-new-cluster");

@@ -133,6 +133,7 @@ impl<E: Etcd> EtcdClient<E> {
         term.checksum = snapshot.term.checksum;
         changes.insert(WRITES.to_owned(), Some(term.writes.to_string().into()));
         for (name, new) in &changes {
+            // XOR takes the old value out of the checksum, and puts the new one in.
             for value in snapshot.records.get(name).into_iter().chain(new) {
                 term.checksum ^= checksum(name, value);
             }
