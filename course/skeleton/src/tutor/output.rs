@@ -179,7 +179,7 @@ pub(super) fn expectation(package: &Path, test: &str) -> Option<String> {
     let module = module.replace("::", "/");
     let mut files = Vec::new();
     for module in Path::new(&module).ancestors().filter(|it| !it.as_os_str().is_empty()) {
-        for directory in ["src", ".", "tests", "tests/served", "tests/stages"] {
+        for directory in ["src", ".", "tests", "tests/served", "tests/shards", "tests/stages"] {
             let path = package.join(directory).join(module);
             files.extend([path.with_extension("rs"), path.join("mod.rs")]);
         }
