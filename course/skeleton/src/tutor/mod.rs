@@ -36,7 +36,7 @@ const FIXED_SEEDS: u64 = 5;
 const SEARCH_SECONDS: u64 = 20;
 
 /// The number of lines that are shown of a failure.
-const LINES: usize = 60;
+const LINES: usize = 80;
 
 /// The outcomes of the tests of a lesson, by name.
 type Outcomes = BTreeMap<String, Outcome>;
