@@ -336,8 +336,7 @@ fn old_messages_arrive_again() {
         let sent = cluster.sent();
         cluster.change(controller, Leave(1));
         cluster.deliver(step);
-        cluster.cut_off(controller);
-        cluster.cut_off(2);
+        cluster.deafen(controller);
         cluster.redeliver(0..sent);
         cluster.run_for(2);
         cluster.recover();
