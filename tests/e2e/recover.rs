@@ -9,6 +9,7 @@ use crate::fixture::Fixture;
 async fn a_cluster_that_has_lost_two_of_three_stores_is_recovered_with_all_keys() {
     let mut fixture = Fixture::start(3).await;
     let mut rows = fixture.fill(1500).await;
+    let before = fixture.client.timestamp().await.unwrap();
     let lost = [fixture.store_id(0).await, fixture.store_id(1).await];
     // A majority has every row. The check succeeds when all three have them, also those of regions that were split just
     // now, which the scheduler may not know yet.
@@ -42,6 +43,11 @@ async fn a_cluster_that_has_lost_two_of_three_stores_is_recovered_with_all_keys(
     let log = fixture.cluster.start_removed_store(0);
     assert!(log.contains("the store was removed from the cluster"), "{log}");
     fixture.expect(&rows).await;
+    // Nothing is lost here, but no command can know that.
+    for command in ["backup earlier --at", "export --at", "revert --prefix row --yes --to"] {
+        let rejected = fixture.cluster.ctl(&format!("{command} {before}")).result().unwrap_err();
+        assert!(rejected.contains("the cluster was recovered since then"), "{rejected}");
+    }
     fixture.cluster.add_store();
     fixture.cluster.add_store();
     fixture.wait_for_replicas().await;

@@ -145,9 +145,11 @@ async fn backup_of_a_time_before_a_transactional_range_delete_is_rejected() {
     assert!(saved.contains("keys       1\n"), "{saved}");
     client.delete_range("a".."b").await.unwrap();
     let rejected = ctl(&cluster, &format!("backup before --at {before}"));
-    assert!(rejected.contains("a range was deleted at"), "{rejected}");
+    assert!(rejected.contains("may have been deleted"), "{rejected}");
+    assert!(!ctl(&cluster, "safe-point list").contains("backup-"));
+    ctl(&cluster, "txn put b 2");
     let saved = ctl(&cluster, &format!("backup after --at {}", now(&client).await));
-    assert!(saved.contains("keys       0\n"), "{saved}");
+    assert!(saved.contains("keys       1\n"), "{saved}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

@@ -144,6 +144,7 @@ impl Fixture<'_> {
             }
         } else {
             assert!(may_fail, "`{line}` has no reason to fail");
+            self.history.count("backup: rejects lost history", form == Form::At);
         }
         if before.iter().any(|name| !self.backups.exists(name)) {
             self.history.count("backup: deletes others", true);
@@ -158,8 +159,7 @@ impl Fixture<'_> {
             Form::Full => (full, false),
             Form::At => {
                 let at = *self.rng.pick(&self.timestamps).unwrap();
-                let is_history_lost = at < self.safe_point || at <= self.before_range_delete;
-                (format!("{full} --at {at}"), is_history_lost)
+                (format!("{full} --at {at}"), self.may_lack_state(at))
             }
             Form::Since => {
                 let existing = self.backups.existing();

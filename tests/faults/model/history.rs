@@ -21,6 +21,7 @@ pub(crate) const CASES: &[&str] = &[
     "a boundary is a raw key",
     "a store returns",
     "backup: at a timestamp",
+    "backup: rejects lost history",
     "backup: incremental",
     "backup: killed",
     "backup: resumed",

@@ -42,6 +42,14 @@ impl Testbed {
 }
 
 impl Fixture<'_> {
+    /// Returns whether a command may reject the state at a timestamp.
+    pub(crate) fn may_lack_state(&self, at: u64) -> bool {
+        let is_lost =
+            at < self.safe_point || at <= self.before_range_delete.max(self.before_recovery);
+        let was_empty = self.states[&at].keys().all(|key| matches!(key, Key::Raw(_)));
+        is_lost || was_empty
+    }
+
     pub(crate) async fn revert(&mut self) {
         let prefix = if self.rng.chance(1, 2) { "" } else { self.choose(&NAMES) };
         let backup = self.backups.pick(&mut self.rng).filter(|_| self.rng.chance(1, 2));
@@ -50,11 +58,8 @@ impl Fixture<'_> {
             (format!("--to-backup backups/{name}"), content, !is_intact, cases)
         } else {
             let at = *self.rng.pick(&self.timestamps).unwrap();
-            let is_lost =
-                at < self.safe_point || at <= self.before_range_delete.max(self.before_recovery);
-            let was_empty = self.states[&at].keys().all(|key| matches!(key, Key::Raw(_)));
             let cases = ["revert: to a time", "revert: rejects lost history"];
-            (format!("--to {at}"), self.states[&at].clone(), is_lost || was_empty, cases)
+            (format!("--to {at}"), self.states[&at].clone(), self.may_lack_state(at), cases)
         };
         let line = format!("revert --prefix={prefix} {target} --yes");
         let has_succeeded = self.ctl(&line).finish().await.is_some();

@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use rpc::Cluster as _;
 use rpc::admin::Losses;
-use tinykv_client::{Client, Timestamp};
+use tinykv_client::{Client, KeyRange, Timestamp};
 use tokio::task::JoinSet;
 
 use crate::cluster::Source;
-use crate::history::check_timestamp;
+use crate::history::{History, check_timestamp};
 use crate::location::Location;
 use crate::manifest::{Base, Checkpoint};
 use crate::service_safe_point::{CHAIN, RESUMABLE, ServiceSafePoint};
@@ -87,7 +87,6 @@ impl Plan {
         if let Content::At(at) = content {
             check_timestamp(at, plan.timestamp)?;
             plan.timestamp = at;
-            plan.check_range_deletes()?;
         }
         if let (Content::Since(path), Some(checked)) = (content, checked) {
             let base =
@@ -99,6 +98,9 @@ impl Plan {
             }
         }
         plan.protect_from_gc(lease).await?;
+        if matches!(content, Content::At(_)) {
+            return plan.check_history().await;
+        }
         Ok(plan)
     }
 
@@ -125,7 +127,6 @@ impl Plan {
             plan.timestamp = Timestamp::new(manifest.timestamp);
             plan.since.clone_from(&manifest.since);
             plan.requested_base = manifest.since.as_ref().map(|base| base.timestamp);
-            plan.check_range_deletes()?;
         }
         match plan.protect_from_gc(RESUMABLE).await {
             Err(Error::Rejected { what, .. }) => {
@@ -133,6 +134,10 @@ impl Plan {
                 return Err(Error::rejected(what, advice));
             }
             protected => protected?,
+        }
+        // Without a blocker, nothing was lost since the earlier run has checked.
+        if blocker.is_some() && old.is_past {
+            plan = plan.check_history().await?;
         }
         ServiceSafePoint::of_run(client, old.owner, plan.oldest()).release().await;
         if let Some(reason) = blocker {
@@ -149,17 +154,19 @@ impl Plan {
         Ok((plan, checkpoint))
     }
 
-    /// Fails if a range was deleted after the timestamp of the backup. That has also removed the old versions.
-    fn check_range_deletes(&self) -> Result<()> {
-        let deleted_at = Timestamp::new(self.losses.range_deleted_at);
-        if self.timestamp >= deleted_at {
-            return Ok(());
+    /// Ends the plan unless the stores still have the whole state at its timestamp. A later loss changes the counters in
+    /// `losses`, which were read before, and so fails the backup.
+    async fn check_history(self) -> Result<Self> {
+        let history = History {
+            client: self.client.clone(),
+            since: self.timestamp,
+            advice: "choose a later time, or use an earlier backup",
+        };
+        if let Err(error) = history.check_choice(&KeyRange::from(..)).await {
+            self.end().await;
+            return Err(error);
         }
-        let what = format!(
-            "a range was deleted at {deleted_at}, with its history, so a backup at {} would lack keys",
-            self.timestamp
-        );
-        Err(Error::rejected(what, "choose a later time, or use an earlier backup"))
+        Ok(self)
     }
 
     /// Returns why this backup cannot build on the files of an earlier one.
