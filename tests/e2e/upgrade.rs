@@ -12,7 +12,9 @@ use bytes::Bytes;
 use engine::Damage;
 use launcher::FAST_HEARTBEATS;
 use rpc::Cluster as _;
-use test_support::cluster::{Cluster, Process, Settings, binary, gateway_addresses, last_release};
+use test_support::cluster::{
+    Cluster, Finished, Process, Settings, binary, gateway_addresses, last_release,
+};
 use test_support::wait::{eventually, until};
 use tinykv_client::{Client, Transaction};
 use tokio::task::JoinSet;
@@ -215,6 +217,35 @@ async fn the_client_reads_several_pages_from_the_last_release() {
         let version = client.get(key.clone()).await.unwrap().map(|found| found.version);
         assert_eq!(snapshot.version_of(key).await.unwrap(), version);
     }
+}
+
+#[tokio::test]
+async fn keys_are_reverted_in_the_last_release_and_to_its_backups() {
+    let settings = Settings { binaries: last_release(), ..quick() };
+    let fixture = Fixture::with(Cluster::start(1, &settings)).await;
+    let Fixture { cluster, client } = &fixture;
+    let rows = fixture.fill(300).await;
+    let before = client.timestamp().await.unwrap();
+    let ctl = last_release().map_or(binary("tinykv-ctl"), |it| it.join("tinykv-ctl"));
+    let mut backup = Command::new(ctl);
+    backup.args(["--scheduler", cluster.address(), "backup", "monday"]);
+    Finished::run(backup.current_dir(cluster.home())).success();
+
+    let to_time = format!("revert --prefix row --to {before} --yes");
+    let to_backup = "revert --prefix row --to-backup monday --yes";
+    for revert in [&to_time, to_backup] {
+        client.put(key(0), "wrong").await.unwrap();
+        client.delete(key(150)).await.unwrap();
+        client.put(key(300), "new").await.unwrap();
+        cluster.ctl(revert).success();
+        fixture.expect(&rows).await;
+    }
+
+    client.delete_range(key(100)..key(200)).await.unwrap();
+    let rejected = cluster.ctl(&to_time).result().unwrap_err();
+    assert!(rejected.contains("may have been deleted"), "{rejected}");
+    cluster.ctl(to_backup).success();
+    fixture.expect(&rows).await;
 }
 
 fn raw_key(key: &Bytes) -> Bytes {

@@ -4,7 +4,7 @@ use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
 
-use test_support::cluster::{Cluster, Finished, Settings, binary};
+use test_support::cluster::{Cluster, Finished, Process, Settings, binary};
 use tinykv_client::{Client, Timestamp};
 
 async fn start() -> (Cluster, Client) {
@@ -151,6 +151,37 @@ async fn missing_history_is_not_taken_for_an_empty_prefix() {
     fs::write(&file, intact).unwrap();
     cluster.ctl(from_backup).success();
     assert_eq!(cluster.ctl("scan --keys-only").success(), "key\nusers/bob\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_brings_keys_back_into_a_cluster_that_has_none() {
+    let (mut cluster, client) = start().await;
+    cluster.ctl("backup monday").success();
+    client.delete("users/bob").await.unwrap();
+    // After a restart, the timestamps are ahead of the clock.
+    cluster.kill_scheduler();
+    cluster.start_scheduler();
+    cluster.ctl("revert --prefix users/ --to-backup monday --yes").success();
+    assert_eq!(client.get("users/bob").await.unwrap().unwrap().value, "bob@example.org");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_revert_says_that_it_waits_for_a_lock() {
+    let (cluster, client) = start().await;
+    let before = make_mistake(&client).await.get() - 1;
+    let mut holder = client.begin().await.unwrap();
+    holder.lock_keys(["users/ann"]).await.unwrap();
+    let mut command = Command::new(binary("tinykv-ctl"));
+    command.args(["revert", "--prefix=users/", "--yes", "--to", &before.to_string()]);
+    let mut revert = Process::start(command.env("TINYKV_SCHEDULER", cluster.address()));
+    revert.wait_for("waiting: ");
+
+    holder.put("users/ann", "the holder's").unwrap();
+    holder.commit().await.unwrap();
+    let (status, log) = revert.finish();
+    assert!(status.success(), "{log:#?}");
+    assert_eq!(client.get("users/ann").await.unwrap().unwrap().value, "the holder's");
+    assert!(client.get("users/null").await.unwrap().is_none());
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -45,6 +45,11 @@ fn data_is_saved_verified_and_restored() {
     success(&old, "txn delete a");
     let saved = success(&old, "backup s3://backups/p/tuesday --since s3://backups/p/monday");
     assert_eq!((field(&saved, "since"), field(&saved, "deletes")), ("monday", "1"));
+    // The incremental backup has a delete on top of a value of its base.
+    for (name, count) in [("monday", "brought_back"), ("tuesday", "deleted")] {
+        let line = format!("revert --prefix= --to-backup s3://backups/p/{name} --yes");
+        assert_eq!(field(&success(&old, &line), count), "1");
+    }
 
     // With two to keep, every second backup is full. The last one needs the one before.
     let mut directories = Vec::new();

@@ -394,3 +394,27 @@ async fn next_chunk(rest: &mut KeyRange, seen: &mut Sorted, earlier: &mut Sorted
     }
     Ok(Chunk { range: rest.clone(), rows, is_last: true })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::{sample, write};
+
+    #[tokio::test]
+    async fn a_chunk_keeps_no_block_of_a_backup_in_memory() {
+        let home = tempfile::tempdir().unwrap();
+        let path = home.path().join("backup");
+        write(&path, &sample());
+        let links = chain::open(&Location::local(&path)).unwrap();
+        let mut rest = KeyRange::from(..);
+        let mut seen = Sorted::of_chain(&[], rest.clone());
+        let mut earlier = Sorted::of_chain(&links, rest.clone());
+        // The first chunk ends with the large value. In the second one, each key comes from the same block as its value.
+        next_chunk(&mut rest, &mut seen, &mut earlier).await.unwrap();
+        let chunk = next_chunk(&mut rest, &mut seen, &mut earlier).await.unwrap();
+        assert_eq!(chunk.rows.len(), 2);
+        for (key, row) in &chunk.rows {
+            assert!(key.is_unique() && row.earlier.as_ref().is_some_and(Bytes::is_unique));
+        }
+    }
+}

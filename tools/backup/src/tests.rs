@@ -21,7 +21,7 @@ fn begin(location: &Location) -> crate::Result<NewDirectory> {
 }
 
 /// Writes a backup with one file for each list of pairs.
-fn write(path: &Path, files: &[Vec<Pair>]) -> Manifest {
+pub(crate) fn write(path: &Path, files: &[Vec<Pair>]) -> Manifest {
     let directory = begin(&at(path)).unwrap();
     let write = |pairs: &Vec<Pair>| {
         let mut writer = directory.data_file().unwrap();
@@ -38,7 +38,7 @@ fn pair(key: &str, value: Vec<u8>) -> Pair {
     (key.to_owned().into(), value.into())
 }
 
-fn sample() -> Vec<Vec<Pair>> {
+pub(crate) fn sample() -> Vec<Vec<Pair>> {
     // The value of `b` fills a block of its own.
     let first = vec![pair("a", vec![]), pair("b", vec![9; 1 << 20]), pair("c\0", vec![1, 2])];
     vec![first, vec![pair("d", vec![3; 100])]]
