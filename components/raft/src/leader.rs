@@ -148,7 +148,7 @@ impl Leader {
                 self.on_append_reject(core, from, base_index, hint)?;
             }
             Body::HeartbeatResponse { round, is_installing, lease_duration } => {
-                self.on_heartbeat_response(core, from, (round, lease_duration), is_installing);
+                self.on_heartbeat_response(core, from, round, lease_duration, is_installing);
             }
 
             // The leader has voted for itself in this term.
@@ -310,7 +310,8 @@ impl Leader {
         &mut self,
         core: &mut Core<impl Storage>,
         from: NodeId,
-        (round, lease_duration): (u64, u64),
+        round: u64,
+        lease_duration: u64,
         is_installing: bool,
     ) {
         let last_index = core.log.last_index();

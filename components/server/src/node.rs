@@ -79,8 +79,9 @@ pub fn run(config: &Config, about: &About, logger: &Logger) -> Result<(), NodeEr
     let failure = Arc::new(Failure::new(stop.trigger()));
     stop_on_panic(Arc::clone(&failure));
     let restart = Restart::new(config);
-    let outcome =
-        run_until(&stop.stopping(), &failure, &security, (config, about), &restart, logger);
+    let process =
+        Process { config, about, security: &security, failure: &failure, restart: &restart };
+    let outcome = run_until(&stop.stopping(), &process, logger);
     if failure.is_dismissed() || matches!(outcome, Err(NodeError::Removed)) {
         // Exit with success, so that the supervisor does not restart the process.
         warn!(logger, "the store was removed from the cluster; delete its data to add it again";
@@ -178,15 +179,18 @@ impl Restart {
     }
 }
 
+/// What is set up before a node runs, and is still there after it has stopped.
+struct Process<'a> {
+    config: &'a Config,
+    about: &'a About,
+    security: &'a Security,
+    failure: &'a Arc<Failure>,
+    restart: &'a Restart,
+}
+
 /// Runs a node until it is asked to stop.
-fn run_until(
-    stopping: &Stopping,
-    failure: &Arc<Failure>,
-    security: &Security,
-    (config, about): (&Config, &About),
-    restart: &Restart,
-    logger: &Logger,
-) -> Result<(), NodeError> {
+fn run_until(stopping: &Stopping, process: &Process<'_>, logger: &Logger) -> Result<(), NodeError> {
+    let Process { config, about, security, failure, restart } = *process;
     let addr = listen_address(&config.addr).expect("the settings were validated");
     let cores = server_common::cores(config.cores);
     let runtime = async_runtime(cores)?;

@@ -147,7 +147,7 @@ impl Kv {
 
     /// Returns a snapshot for reads at `version`, for callers such as the coprocessor.
     pub async fn reader(&self, context: &Context, version: Timestamp) -> Result<Arc<dyn Reader>> {
-        self.pipeline.await_commits(context, (Keys::Range(b"", b""), version)).await?;
+        self.pipeline.await_commits(context, Keys::Range(b"", b""), version).await?;
         self.pipeline.snapshot_at(context, version).await
     }
 

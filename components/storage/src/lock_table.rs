@@ -200,7 +200,8 @@ impl LockTable {
     pub(crate) fn scan(
         &self,
         reader: &dyn Reader,
-        (start, end): (&Bytes, &Bytes),
+        start: &Bytes,
+        end: &Bytes,
         max_ts: Timestamp,
         limit: usize,
     ) -> Vec<PessimisticallyLocked> {

@@ -116,8 +116,9 @@ impl<E: Environment> Layer<E> {
         let suffix = format!("/{sign}{:x}", lease.unsigned_abs());
         let key = Bytes::from([&name, suffix.as_bytes()].concat());
         let put = PutRequest { key: key.clone(), value, lease, ..PutRequest::default() };
-        let is_missing = (CompareTarget::Create, TargetUnion::CreateRevision(0));
-        let mut request = guarded(&key, is_missing, Request::RequestPut(put));
+        let is_missing = TargetUnion::CreateRevision(0);
+        let mut request =
+            guarded(&key, CompareTarget::Create, is_missing, Request::RequestPut(put));
         // The response has the results of these reads as of the commit.
         let own = RangeRequest { key: key.clone(), ..RangeRequest::default() };
         let first = RangeRequest { limit: 1, ..candidates(&name) };
@@ -138,8 +139,8 @@ impl<E: Environment> Layer<E> {
     /// Deletes the key of a candidate, unless another call has written it since, and has so taken it over.
     async fn withdraw(&self, candidate: &Candidate) {
         let key = &candidate.leader.key;
-        let unchanged = (CompareTarget::Mod, TargetUnion::ModRevision(candidate.written));
-        let withdrawal = guarded(key, unchanged, delete(key));
+        let unchanged = TargetUnion::ModRevision(candidate.written);
+        let withdrawal = guarded(key, CompareTarget::Mod, unchanged, delete(key));
         // A withdrawal is a rollback, which must not fail for lack of memory.
         let layer = self.clone().with_budget(Budget::default());
         // The client may keep its lease alive through another gateway, so the key would block the lock for ever.
@@ -214,8 +215,8 @@ impl<E: Environment> Layer<E> {
     }
 
     async fn as_candidate(&self, candidate: &LeaderKey, request: Request) -> Result<TxnResponse> {
-        let is_same = (CompareTarget::Create, TargetUnion::CreateRevision(candidate.rev));
-        self.txn(guarded(&candidate.key, is_same, request)).await
+        let is_same = TargetUnion::CreateRevision(candidate.rev);
+        self.txn(guarded(&candidate.key, CompareTarget::Create, is_same, request)).await
     }
 
     /// Returns the leader of an election.
@@ -328,7 +329,8 @@ fn delete(key: &Bytes) -> Request {
 /// Returns a Txn that executes a request if a field of a key is equal to an operand.
 fn guarded(
     key: &Bytes,
-    (target, operand): (CompareTarget, TargetUnion),
+    target: CompareTarget,
+    operand: TargetUnion,
     request: Request,
 ) -> TxnRequest {
     let compare = Compare {

@@ -74,7 +74,7 @@ pub async fn resume(
     let is_continued = old.manifest.since.is_some();
     let (plan, checkpoint) = Plan::resume(client, &real, old, progress).await?;
     let directory = NewDirectory::take_over(location, &checkpoint)?;
-    let saved = fill(&plan, location, (directory, checkpoint), rate, true, progress).await;
+    let saved = fill(&plan, location, Parts { directory, checkpoint }, rate, true, progress).await;
     end(plan, location, saved, is_continued, progress).await
 }
 
@@ -104,14 +104,18 @@ async fn end(
 }
 
 /// A directory and its checkpoint.
-type Parts = (NewDirectory, Checkpoint);
+struct Parts {
+    directory: NewDirectory,
+    checkpoint: Checkpoint,
+}
 
 /// Creates the directory of a backup.
 async fn begin(plan: &Plan, location: &Location) -> Result<Parts> {
     // The backup would contain half of the data of an unfinished restore.
     marker::check_none_at(&plan.client, plan.timestamp).await?;
     let checkpoint = plan.checkpoint();
-    Ok((NewDirectory::create(location, &checkpoint)?, checkpoint))
+    let directory = NewDirectory::create(location, &checkpoint)?;
+    Ok(Parts { directory, checkpoint })
 }
 
 /// Writes a backup that cannot be resumed after an interruption.
@@ -129,7 +133,7 @@ pub(crate) async fn write_once(
 async fn fill(
     plan: &Plan,
     location: &Location,
-    (directory, mut checkpoint): Parts,
+    Parts { directory, mut checkpoint }: Parts,
     rate: Option<u64>,
     is_resumable: bool,
     progress: Progress<'_>,

@@ -125,7 +125,8 @@ impl MetadataWriter {
     /// replicas.
     pub fn new(
         state: Arc<State>,
-        (metadata_store, region_storage): (Arc<dyn MetadataStore>, Option<EngineMetadataStore>),
+        metadata_store: Arc<dyn MetadataStore>,
+        region_storage: Option<EngineMetadataStore>,
         failure: Arc<Failure>,
         replicas: u32,
         logger: Logger,

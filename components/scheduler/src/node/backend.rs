@@ -92,7 +92,7 @@ impl Metadata {
             return Err(NodeError::Foreign { found, wanted: format!("cluster {offered}") });
         }
         let members = if backend == Backend::Supervised {
-            finish_bootstrap(config, environment, (&own, cluster_id), &storage).await?;
+            finish_bootstrap(config, environment, &own, cluster_id, &storage).await?;
             Members::Supervised(endpoints, config.etcd_dir().join(bootstrap::PEERS))
         } else {
             // While plain connections are accepted, every client has all roles anyway.
@@ -135,7 +135,8 @@ impl Metadata {
 async fn finish_bootstrap(
     config: &Config,
     environment: &Environment,
-    (etcd, cluster_id): (&EtcdClient<GrpcEtcd>, u64),
+    etcd: &EtcdClient<GrpcEtcd>,
+    cluster_id: u64,
     storage: &EngineMetadataStore,
 ) -> Result<(), NodeError> {
     if storage.owner()? == Some((cluster_id, Backend::Local)) {

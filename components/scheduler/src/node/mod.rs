@@ -209,8 +209,7 @@ impl Running {
             open_metadata(config, &environment, &security, &diagnostics, &url).await?;
         starting.finish().await;
         let me = own_member(config, url, metadata.cluster_id);
-        let state =
-            new_state(config, &environment, &security, (metadata.cluster_id, me), &registry);
+        let state = new_state(config, &environment, &security, metadata.cluster_id, me, &registry);
 
         let settings = environment.about.settings.clone();
         follow_settings(&state, config, &settings);
@@ -389,7 +388,8 @@ fn new_writer(
         let replicas = config.replication.max_replicas;
         MetadataWriter::new(
             Arc::clone(state),
-            (store, regions),
+            store,
+            regions,
             failure,
             replicas,
             environment.logger.clone(),
@@ -433,7 +433,8 @@ fn new_state(
     config: &Config,
     environment: &Environment,
     security: &Security,
-    (cluster_id, me): (u64, Member),
+    cluster_id: u64,
+    me: Member,
     registry: &Registry,
 ) -> Arc<State> {
     let clock = Arc::clone(&environment.clock);
@@ -442,5 +443,6 @@ fn new_state(
     let tso = Tso::new(config.tso_save_interval.get());
     let membership = Membership::new(me);
     let metrics = SchedulerMetrics::new(registry);
-    Arc::new(State::new(cluster_id, clock, membership, (core, tso), metrics, security.clone()))
+    let state = State::new(cluster_id, clock, membership, core, tso, metrics);
+    Arc::new(state.with_security(security.clone()))
 }

@@ -88,8 +88,15 @@ impl<'a> Context<'a> {
                 Some(Operator::new("split-hot-region", region, Kind::BALANCE, vec![split]))
             }
             Remedy::MoveTo(to) => {
-                let new = (to, self.ids.take_peer_id()?);
-                Some(builder::move_with_role("move-hot-peer", region, from, new, Kind::BALANCE))
+                let peer = self.ids.take_peer_id()?;
+                Some(builder::move_with_role(
+                    "move-hot-peer",
+                    region,
+                    from,
+                    to,
+                    peer,
+                    Kind::BALANCE,
+                ))
             }
         }
     }
@@ -228,7 +235,9 @@ impl<'a> Context<'a> {
         let work = (region.leader_work() - region.follower_work()) / pieces;
         let followers = healthy_followers(region).into_iter();
         let targets = followers.filter_map(|id| self.target(source, id));
-        targets.filter_map(|target| source.relief(region, work, target)).collect()
+        targets
+            .filter_map(|(store, workload)| source.relief(region, work, store, workload))
+            .collect()
     }
 
     /// Returns some helpful moves of a region, or of one of its `pieces`.
@@ -248,7 +257,8 @@ impl<'a> Context<'a> {
         let allowed = targets.iter().filter(|(store, _)| {
             placement.allows(store) && store.has_room_for(region.size_mib / pieces)
         });
-        let helpful = allowed.filter_map(|target| source.relief(region, work, *target));
+        let helpful =
+            allowed.filter_map(|&(store, workload)| source.relief(region, work, store, workload));
         helpful.take(TARGET_CHOICES).collect()
     }
 
@@ -282,7 +292,8 @@ impl<'a> Source<'a> {
         &self,
         region: &'a RegionInfo,
         work: u64,
-        (store, target): (&Store, Workload),
+        store: &Store,
+        target: Workload,
     ) -> Option<Relief<'a>> {
         let target_level = target.plus(work).level();
         let peak = target_level.max(self.workload.minus(work).level());

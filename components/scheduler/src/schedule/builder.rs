@@ -39,7 +39,8 @@ pub fn move_with_role(
     desc: &'static str,
     region: &RegionInfo,
     from: StoreId,
-    (to, peer): (StoreId, PeerId),
+    to: StoreId,
+    peer: PeerId,
     kind: Kind,
 ) -> Operator {
     let mut kind = kind.union(Kind::REGION);

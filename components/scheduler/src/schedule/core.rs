@@ -194,7 +194,8 @@ impl Core {
     pub fn move_peer(
         &mut self,
         id: RegionId,
-        (from, to): (StoreId, StoreId),
+        from: StoreId,
+        to: StoreId,
         now: Instant,
     ) -> Result<Option<Command>> {
         let region = self.cluster.regions.get(id).ok_or(Error::RegionNotFound(Some(id)))?;

@@ -267,7 +267,7 @@ impl Context<'_> {
         if self.is_damaged(from) {
             // If this store still leads, no follower is better off. So the leader, which has read the region in the
             // comparison, sends the snapshot itself.
-            return Some(builder::move_with_role(desc, region, from, (to, peer), Kind::REPLICA));
+            return Some(builder::move_with_role(desc, region, from, to, peer, Kind::REPLICA));
         }
         self.view.move_peer(desc, region, from, (to, peer), Kind::REPLICA)
     }

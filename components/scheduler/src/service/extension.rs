@@ -125,8 +125,7 @@ impl SchedulerExt for Service {
         let now = self.state.clock.now();
         let command = self.state.run_as_leader(|core| {
             core.cluster.meta()?;
-            let stores = (StoreId::new(from_store), StoreId::new(to_store));
-            core.move_peer(RegionId::new(region_id), stores, now)
+            core.move_peer(region_id.into(), from_store.into(), to_store.into(), now)
         });
         self.state.send(command?);
         Ok(Response::new(MovePeerResponse { header: self.state.header() }))

@@ -94,14 +94,14 @@ impl State {
         Ok(rpc::Admin::new(scheduler, config, Arc::clone(&self.clock), rng))
     }
 
-    /// Creates the state.
+    /// Creates the state of a scheduler without certificates.
     pub fn new(
         cluster_id: u64,
         clock: Arc<dyn Clock>,
         membership: Membership,
-        (core, tso): (Core, Tso),
+        core: Core,
+        tso: Tso,
         metrics: SchedulerMetrics,
-        security: Security,
     ) -> Self {
         State {
             cluster_id,
@@ -109,7 +109,7 @@ impl State {
             clock,
             membership,
             metrics,
-            security,
+            security: Security::default(),
             core: Mutex::new(core),
             tso: Mutex::new(tso),
             clocks: Mutex::new(ClockQuorum::single()),
@@ -118,6 +118,12 @@ impl State {
             streams: Mutex::default(),
             unsaved: Mutex::default(),
         }
+    }
+
+    /// Makes the scheduler use these certificates.
+    #[must_use]
+    pub fn with_security(self, security: Security) -> Self {
+        State { security, ..self }
     }
 
     /// Locks the core.

@@ -9,7 +9,6 @@ use proto::metapb::{Peer, Region, Store, StoreState};
 use proto::schedulerpb::{Member, StoreStats};
 use proto::tinykvext::{Hold, StoreChange};
 use proto::{RegionId, StoreId};
-use security::Security;
 use server_common::Failure;
 use slog::{Discard, Logger, o};
 use util::Rng;
@@ -48,13 +47,13 @@ impl Fixture {
         let shared: Arc<dyn Clock> = Arc::new(clock.clone());
         let membership = Membership::new(Member::default());
         let metrics = SchedulerMetrics::new(&Registry::new("test"));
-        let state =
-            Arc::new(State::new(1, shared, membership, (core, tso), metrics, Security::default()));
+        let state = Arc::new(State::new(1, shared, membership, core, tso, metrics));
         let memory = EngineMetadataStore::new(Arc::clone(&engine) as Arc<dyn Engine>);
         let failure = Arc::new(Failure::new(Stop::new().trigger()));
-        let backends = (Arc::new(memory.clone()) as Arc<_>, Some(memory));
+        let store = Arc::new(memory.clone());
         let logger = Logger::root(Discard, o!());
-        let mut writer = MetadataWriter::new(Arc::clone(&state), backends, failure, 3, logger);
+        let mut writer =
+            MetadataWriter::new(Arc::clone(&state), store, Some(memory), failure, 3, logger);
         writer.become_leader().unwrap();
         state.membership.become_leader(Lease::Unlimited);
         Fixture { engine, clock, state, writer }

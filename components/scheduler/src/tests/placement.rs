@@ -64,7 +64,7 @@ fn no_move_brings_replicas_together() {
     assert_moves(fixture.balance_region(), Kind::BALANCE, 3, 4);
     let rejected = fixture
         .core
-        .move_peer(RegionId::new(1), (StoreId::new(1), StoreId::new(4)), fixture.now)
+        .move_peer(RegionId::new(1), StoreId::new(1), StoreId::new(4), fixture.now)
         .unwrap_err()
         .to_string();
     assert!(rejected.contains("zone"), "{rejected}");
@@ -86,7 +86,7 @@ fn move_is_rejected_during_a_replacement() {
     // Store 4 shares its zone only until store 2 has left. Store 5 would share zone a permanently.
     let rejection = fixture
         .core
-        .move_peer(RegionId::new(1), (StoreId::new(4), StoreId::new(5)), fixture.now)
+        .move_peer(RegionId::new(1), StoreId::new(4), StoreId::new(5), fixture.now)
         .unwrap_err()
         .to_string();
     assert!(rejection.contains("membership change"), "{rejection}");

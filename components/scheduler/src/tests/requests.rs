@@ -60,7 +60,8 @@ fn an_administrator_moves_a_peer() {
             .core
             .move_peer(
                 RegionId::new(region),
-                (StoreId::new(stores.0), StoreId::new(stores.1)),
+                StoreId::new(stores.0),
+                StoreId::new(stores.1),
                 fixture.now,
             )
             .unwrap_err()
@@ -69,12 +70,12 @@ fn an_administrator_moves_a_peer() {
     }
     let next = fixture
         .core
-        .move_peer(RegionId::new(1), (StoreId::new(1), StoreId::new(4)), fixture.now)
+        .move_peer(RegionId::new(1), StoreId::new(1), StoreId::new(4), fixture.now)
         .unwrap();
     assert!(
         fixture
             .core
-            .move_peer(RegionId::new(1), (StoreId::new(2), StoreId::new(4)), fixture.now)
+            .move_peer(RegionId::new(1), StoreId::new(2), StoreId::new(4), fixture.now)
             .is_err(),
         "a region with an operator must be rejected"
     );

@@ -86,7 +86,8 @@ impl Pipeline {
         query: Q,
     ) -> Result<Q::Output> {
         query.check(&self.limits)?;
-        self.await_commits(context.region, query.reads()).await?;
+        let (keys, version) = query.reads();
+        self.await_commits(context.region, keys, version).await?;
         let reader = self.snapshot_at(context.region, query.version()).await?;
         Ok(self.read_phase(query, &reader, context.budget).await?.1)
     }
@@ -232,7 +233,8 @@ impl Pipeline {
     pub(crate) async fn await_commits(
         &self,
         context: &Context,
-        (keys, version): (Keys<'_>, Timestamp),
+        keys: Keys<'_>,
+        version: Timestamp,
     ) -> Result<()> {
         let region = RegionId::new(context.region_id);
         if let Some(commits) = self.latches.commits(region, keys, version) {

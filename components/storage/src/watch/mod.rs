@@ -66,7 +66,8 @@ impl Watches<'_> {
     ) -> Result<WatchPage> {
         let context = context.into();
         scan.check(&self.pipeline.limits)?;
-        self.pipeline.await_commits(context.region, scan.reads()).await?;
+        let (keys, version) = scan.reads();
+        self.pipeline.await_commits(context.region, keys, version).await?;
         let reader = match self.pipeline.snapshot_at(context.region, scan.since).await {
             Ok(reader) => reader,
             Err(error) => {

@@ -12,7 +12,6 @@ use proto::etcdserverpb::{
     LeaseRevokeRequest, TxnRequest, TxnResponse,
 };
 use proto::schedulerpb::Member;
-use security::Security;
 use server_common::{Failure, LiveSettings};
 use slog::{Discard, Logger, o};
 use tokio::sync::oneshot;
@@ -405,19 +404,20 @@ impl Simulation {
             let mut inner = self.lock();
             (Rng::new(inner.rng.next_u64()), inner.ttl, Instant::from_start(inner.now))
         };
-        let parts = (Core::new(Config::default(), rng, now), Tso::new(Duration::from_secs(3)));
+        let core = Core::new(Config::default(), rng, now);
+        let tso = Tso::new(Duration::from_secs(3));
         let me = Member { name: format!("s{who}"), member_id: who as u64 + 1, ..Member::default() };
         let membership = Membership::new(me);
         let metrics = SchedulerMetrics::new(&Registry::new("test"));
-        let state =
-            Arc::new(State::new(CLUSTER, clock, membership, parts, metrics, Security::default()));
+        let state = Arc::new(State::new(CLUSTER, clock, membership, core, tso, metrics));
         let stop = Stop::new();
         let logger = Logger::root(Discard, o!());
         let failure = Arc::new(Failure::new(stop.trigger()));
         let client = EtcdClient::new(etcd, CLUSTER);
         let store = Arc::new(EtcdMetadataStore::new(client, Arc::clone(&state), ttl));
-        let metadata = (Arc::clone(&store) as Arc<_>, None);
-        let writer = MetadataWriter::new(Arc::clone(&state), metadata, failure, 3, logger.clone());
+        let metadata = Arc::clone(&store) as Arc<_>;
+        let writer =
+            MetadataWriter::new(Arc::clone(&state), metadata, None, failure, 3, logger.clone());
         let (tasks, writer) = Inline::new(64, writer);
         let own = Arc::clone(&state);
         let recording = tasks.clone();

@@ -121,7 +121,7 @@ impl Locker<'_> {
         scan: &ScanLocks,
     ) -> Result<Vec<PessimisticallyLocked>> {
         let reader = self.pipeline.storage.snapshot(context).await?;
-        Ok(self.locks.table.scan(&*reader, (&scan.start, &scan.end), scan.max_ts, scan.limit))
+        Ok(self.locks.table.scan(&*reader, &scan.start, &scan.end, scan.max_ts, scan.limit))
     }
 
     /// Releases the pessimistic locks of all transactions in a range. A lock may be lost at any time, so this needs no latches.
