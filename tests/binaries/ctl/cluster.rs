@@ -170,8 +170,8 @@ fn rejections(admin: &Admin, dir: &Path) {
     let cases = [
         ("region 999", 4, "there is no region 999"),
         ("split m", 1, "begins at this key already"),
-        ("transfer-leader 2 99", 4, "has no peer on store 99"),
-        ("add-peer 2 99", 4, "there is no store 99"),
+        ("transfer-leader 4 99", 4, "has no peer on store 99"),
+        ("add-peer 4 99", 4, "there is no store 99"),
         ("gc --safe-point 18446744073709551615", 2, "in the future"),
         ("raw get k --at 1", 2, "raw keys have one version"),
         ("txn put \\q v", 2, "a backslash is written"),

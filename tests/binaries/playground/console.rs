@@ -73,9 +73,9 @@ fn a_page_shows_the_new_leader_after_a_button_has_killed_the_old_one() {
     });
 
     for (change, error) in [
-        ("2/split", "region 2 has fewer than two keys, and cannot be split; write some keys first"),
+        ("4/split", "region 4 has fewer than two keys, and cannot be split; write some keys first"),
         ("99/split", "there is no region 99; `regions` lists them"),
-        ("2/leader/99", "there is no store 99; there are "),
+        ("4/leader/99", "there is no store 99; there are "),
     ] {
         let line = format!("POST /console/regions/{change}");
         let rejected = console.ask(&line, "X-TinyKV-Console: 1\r\n");
@@ -85,7 +85,7 @@ fn a_page_shows_the_new_leader_after_a_button_has_killed_the_old_one() {
         let written = console.ask(&format!("PUT /v1/keys/{key}"), "");
         assert!(written.starts_with("HTTP/1.0 2"), "{written}");
     }
-    console.press("regions/2/split");
+    console.press("regions/4/split");
     wait_for(&mut events, |event| event.contains(r#""start":"b""#).then_some(()));
     console.press("load/start");
     wait_for(&mut events, |event| event.contains(r#""has_load":true"#).then_some(()));

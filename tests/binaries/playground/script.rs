@@ -4,7 +4,7 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Command, Output, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
-use test_support::cluster::Playground;
+use test_support::cluster::{Playground, ctl};
 use test_support::wait::{eventually, until};
 use tinykv_client::Client;
 
@@ -38,7 +38,7 @@ scan
 regions
 leaders
 stores
-region 2
+region 4
 delete apple
 scan
 help
@@ -124,7 +124,7 @@ fn a_script_runs_line_by_line() {
     }
 
     // The data is still there. Errors are printed and counted, and a line that does not parse ends the script.
-    let script = "get pear\nget apple\nkill 2\ndance\nget apple\n";
+    let script = "get pear\nget apple\nadd-store\nkill 4\ndance\nget apple\n";
     let result = run_script(&["--dir", &dir], script);
     let output = text(&result.stdout);
     let errors = text(&result.stderr);
@@ -133,12 +133,22 @@ fn a_script_runs_line_by_line() {
     for part in [
         "there is no key apple",
         "there is no command \"dance\"",
-        "no store 2; there are 1, 4, ",
-        "Did you mean 4?",
+        "no store 4; there are 1, 2, 3, ",
+        "Did you mean ",
         "commands that failed: 3",
     ] {
         assert!(errors.contains(part), "{part:?} is not in\n{errors}");
     }
+}
+
+#[test]
+fn region_sizes_in_the_environment_replace_those_of_the_playground() {
+    let mut command = Playground::command(&["--stores", "1"]);
+    let playground = Playground::spawn(command.env("TINYKV_RAFTSTORE_REGION_SIZE_MAX", "500MiB"));
+    let show = ["--scheduler", &playground.scheduler, "config", "show", "1"];
+    let settings = ctl(show).success();
+    assert!(settings.contains("500MiB") && !settings.contains("split = \"16MiB"), "{settings}");
+    playground.quit();
 }
 
 #[test]

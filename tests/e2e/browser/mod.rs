@@ -183,12 +183,12 @@ async fn buttons_run_a_load_and_split_a_region() {
     browser.open(&format!("{}/regions/2", playground.console));
     text(&browser, "leads in term").await;
     press_any(&browser, "Split in the middle");
-    text(&browser, "Region 2 has fewer than two keys, and cannot be split; write some keys first.")
+    text(&browser, "Region 4 has fewer than two keys, and cannot be split; write some keys first.")
         .await;
     write_key(&browser, "a").await;
     write_key(&browser, "b").await;
     press_any(&browser, "Split in the middle");
-    text(&browser, "Region 2 the first key to b").await;
+    text(&browser, "Region 4 the first key to b").await;
     text(&browser, "Next region").await;
 
     browser.open(&playground.console);

@@ -3,7 +3,7 @@
 use ctl::args::Files;
 
 use crate::arguments::CommandLine;
-use crate::cluster::{Cluster, ID_GAPS};
+use crate::cluster::Cluster;
 use crate::output::print;
 
 /// An address for a proxy beside the scheduler.
@@ -45,10 +45,6 @@ pub(crate) fn print_banner(
     print("");
     print(&format!("  data       {}", cluster.dir.display()));
     print("");
-    if line.stores > 1 {
-        print(ID_GAPS);
-        print("");
-    }
     if cfg!(debug_assertions) {
         print(
             "This build is not for benchmarks. `make playground RELEASE=1` starts the optimised one.",

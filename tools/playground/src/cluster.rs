@@ -1,5 +1,7 @@
 //! Starts, watches and stops the scheduler and the stores.
 
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -7,10 +9,12 @@ use std::time::Duration;
 use ctl::Session;
 use ctl::args::Options;
 use ctl::output::Style;
+use engine::{Engines, OpenMode};
 use futures_util::future::{join_all, try_join_all};
 use gateway::Fault;
 use launcher::{FAST_HEARTBEATS, Process, Server};
 use proto::StoreId;
+use rpc::Cluster as _;
 use server_common::port_owner::{PortOwner, by};
 use tempfile::TempDir;
 use tokio::net::TcpStream;
@@ -50,10 +54,6 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a slow store pauses at a time. Then it runs for a quarter of this time.
 const SLOW_PAUSE: Duration = Duration::from_millis(40);
 
-/// Why the second store is not store 2.
-pub(crate) const ID_GAPS: &str =
-    "Store ids have gaps, because regions and their replicas take ids from the same sequence.";
-
 /// Why the cluster does not run, or why a command failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PlaygroundError {
@@ -79,6 +79,12 @@ pub(crate) enum PlaygroundError {
     /// The directory for the data cannot be used.
     #[error(transparent)]
     Directory(#[from] server_common::DirectoryError),
+    /// The engines of a new store cannot be created.
+    #[error(transparent)]
+    Engine(#[from] engine::Error),
+    /// The id of a new store cannot be written.
+    #[error(transparent)]
+    Bootstrap(#[from] raftstore::Error),
     /// A server did not start.
     #[error("{name} did not start: {why}; its log is {}", log.display())]
     NotStarted {
@@ -229,10 +235,26 @@ impl Cluster {
         {
             return Err(PlaygroundError::ExposedUnreachable(address.clone()));
         }
+        self.create_stores().await?;
         for number in 1..=self.line.stores {
-            // The id of a store is not its number, and is known only after its start.
             print(&format!("starting the stores: {number} of {} ...", self.line.stores));
             self.start_store(number, self.memory).await?;
+        }
+        Ok(())
+    }
+
+    /// Does the first step of each new store's start, which gives it an id. Regions and peers take their ids from the same
+    /// sequence, so stores that start one after another would be 1, 4 and 5.
+    async fn create_stores(&self) -> Result<(), PlaygroundError> {
+        let session = Session::connect(&self.options()).await?;
+        let scheduler = session.client().scheduler();
+        let dirs = (1..=self.line.stores).map(|number| self.dir.join(data_dir(number)));
+        for dir in dirs.filter(|dir| !dir.exists()) {
+            let id = scheduler.alloc_id().await.map_err(ctl::CtlError::from)?;
+            DirBuilder::new().mode(0o700).create(&dir)?;
+            let engines =
+                Engines::open(&dir, &engine::Config::default(), OpenMode::CreateIfMissing)?;
+            raftstore::bootstrap::bootstrap_store(&engines, scheduler.cluster_id(), id.into())?;
         }
         Ok(())
     }
@@ -457,7 +479,7 @@ impl Cluster {
     }
 }
 
-/// Returns the name of a store's data directory and of its log. It is not `store2`, because the second store has the id 4.
+/// Returns the name of a store's data directory and of its log. It is not `store4`, because a store that is added later has a higher id.
 fn data_dir(number: u16) -> String {
     format!("node{number}")
 }
@@ -466,7 +488,8 @@ fn data_dir(number: u16) -> String {
 fn unknown_store(id: StoreId, ids: &[StoreId]) -> PlaygroundError {
     let known: Vec<String> = ids.iter().map(StoreId::to_string).collect();
     let meant = (1..).zip(ids).find(|(position, _)| *position == id.get());
-    let hint = meant.map(|(_, meant)| format!("\n  {ID_GAPS} Did you mean {meant}?"));
+    let why = "A store that is added later gets a higher id, because regions and their replicas take ids too.";
+    let hint = meant.map(|(_, meant)| format!("\n  {why} Did you mean {meant}?"));
     PlaygroundError::Store(format!(
         "there is no store {id}; there are {}{}",
         known.join(", "),
