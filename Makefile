@@ -85,13 +85,13 @@ skeleton: compiler
 lint: packages ## format, Clippy, links and layers
 	$(CARGO) fmt --all --check
 	scripts/mutants --check
-	$(CARGO) clippy --all-targets --features e2e,criterion -- -D warnings
+	$(CARGO) clippy --all-targets --features outside,criterion -- -D warnings
 	@# --all-targets leaves out the targets with `test = false`, and overrides a pattern.
-	$(CARGO) clippy --test '*' --features e2e,criterion -- -D warnings
+	$(CARGO) clippy --test '*' --features outside,criterion -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --keep-going --no-deps --lib --features s3 --document-private-items
 	$(TEST) --test tidy --test lessons
 fix: packages ## applies what lint can fix
-	$(CARGO) clippy --all-targets --features e2e,criterion --fix --allow-dirty --allow-staged
+	$(CARGO) clippy --all-targets --features outside,criterion --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
 audit: ## licences and advisories of the dependencies
 	@$(CARGO) deny --version >/dev/null 2>&1 || $(CARGO) install --locked cargo-deny
@@ -107,25 +107,25 @@ test: packages etcd ## unit tests, the course, some seeds; SUITE=name ONLY=word
 # Twice as many tests at a time as there are cores, because many of them wait for servers.
 THREADS = --test-threads $$((2 * $$(getconf _NPROCESSORS_ONLN)))
 TEST_IN_PROFILE = $(TEST) $(if $(RELEASE),--release)
-E2E = --features e2e --test e2e
 BUILT = $(if $(BIN),true,$(AGAIN) build)
 FUZZ_CASES ?= 1000000
 
 # One test of the Go course needs several scheduler processes.
 define suite.unit
 @scripts/first-build "$(TARGET_DIR)" "10 to 30"
-$(TEST) --no-fail-fast $(ONLY) -- $(THREADS) $(if $(ONLY),,--and --test binaries failover_takes_at_most_two_leases)
+$(TEST) --no-fail-fast $(ONLY) -- $(THREADS) $(if $(ONLY),,--and --test acceptance failover_takes_at_most_two_leases)
 endef
-suite.binaries = $(TEST) --no-fail-fast --test binaries --test model --test scenarios $(ONLY) -- $(THREADS)
-suite.e2e = EARLIER="$$(scripts/last-release --if-built)" $(TEST_IN_PROFILE) $(E2E) $(ONLY) -- \
-	--test-threads 2 --skip abuse:: --skip browser:: --skip a_full_region \
+suite.acceptance = $(TEST) --no-fail-fast --test acceptance --test model --test scenarios $(ONLY) -- $(THREADS)
+suite.targeted = EARLIER="$$(scripts/last-release --if-built)" $(TEST_IN_PROFILE) --test targeted $(ONLY) -- \
+	--test-threads 2 --skip abuse:: --skip a_full_region \
 	$(if $(filter 0,$(shell id -u)),,--skip disk:: && echo "Left out: the test of a full disk, which needs root.")
-suite.upgrade = earlier=$$(scripts/last-release) && EARLIER="$$earlier" $(TEST_IN_PROFILE) $(E2E) --test chaos -- \
+suite.upgrade = earlier=$$(scripts/last-release) && EARLIER="$$earlier" $(TEST_IN_PROFILE) --test targeted --test chaos -- \
 	upgrade:: removal:: --nocapture --test-threads 1
 define suite.browser
 @scripts/system-packages chromium:chromium chromedriver:chromium-driver
-$(TEST_IN_PROFILE) $(E2E) browser:: -- --test-threads 1
+$(TEST_IN_PROFILE) --features outside --test browser $(ONLY) -- --test-threads 1
 endef
+suite.s3 = $(TEST_IN_PROFILE) --features outside --test s3 $(ONLY)
 define suite.matrix
 @scripts/system-packages strace:strace ip:iproute2
 EARLIER="$$(scripts/last-release --if-built)" $(TEST_IN_PROFILE) --test matrix -- --nocapture --test-threads 1
@@ -137,31 +137,31 @@ for simulation in raft stores "stores --hard" "stores --real-scheduler" bank ser
 endef
 suite.docs = $(TEST) --test docs
 suite.course = course/skeleton/check $(ONLY)
-suite.model = SEEDS=$(or $(SEEDS),$(if $(SEED),1,100)) $(TEST) --release --features e2e --test model new_seeds
-suite.abuse = ABUSE=$(or $(SECONDS),10) $(TEST) --release $(E2E) abuse:: -- --nocapture
+suite.model = SEEDS=$(or $(SEEDS),$(if $(SEED),1,100)) $(TEST) --release --test model new_seeds
+suite.abuse = ABUSE=$(or $(SECONDS),10) $(TEST) --release --test targeted abuse:: -- --nocapture
 suite.http = $(AGAIN) build S3=1 && scripts/check-http "$(TARGET_DIR)/schemathesis"
 suite.clients = $(BUILT) && tests/clients/run $(ONLY)
 define suite.current-etcd
 scripts/current-etcd "$(abspath $(TARGET_DIR))/current/etcd"
-ETCD="$(abspath $(TARGET_DIR))/current/etcd" $(TEST) --test binaries --test served -- supervised:: failover:: forward::
+ETCD="$(abspath $(TARGET_DIR))/current/etcd" $(TEST) --test acceptance --test served -- supervised:: failover:: forward::
 endef
 define suite.hosts
-@tests/e2e/hosts/run
+@tests/acceptance/guides/hosts/run
 @$(AGAIN) package FORMAT=deb
 @scripts/system-packages mmdebstrap:mmdebstrap
-@tests/e2e/hosts/run "$$(ls -t $(PACKAGES)/tinykv_*.deb | head -n 1)" $(PACKAGES)/empty-machine.tar $(EARLIER_PACKAGE)
+@tests/acceptance/guides/hosts/run "$$(ls -t $(PACKAGES)/tinykv_*.deb | head -n 1)" $(PACKAGES)/empty-machine.tar $(EARLIER_PACKAGE)
 endef
 define suite.containers
 @$(AGAIN) package FORMAT=image
-@tests/e2e/containers/run "$$(ls -t $(PACKAGES)/tinykv-*-image.tar.gz | head -n 1)" $(ONLY)
+@tests/acceptance/guides/containers/run "$$(ls -t $(PACKAGES)/tinykv-*-image.tar.gz | head -n 1)" $(ONLY)
 endef
 # The test of snapshots writes files, and would need hours for this many cases.
 suite.fuzz = FUZZ_CASES=$(FUZZ_CASES) PROPTEST_CASES=$(FUZZ_CASES) $(TEST) --release --lib --test served \
 	$(addprefix -p ,tinykv tinykv-codec raft raftstore storage coprocessor server-common server scheduler) -- fuzzed_ --skip snapshot::
 define suite.all
-for suite in unit binaries long docs course; do $(AGAIN) test SUITE=$$suite || exit 1; done
+for suite in unit acceptance long docs course; do $(AGAIN) test SUITE=$$suite || exit 1; done
 $(AGAIN) chaos RELEASE=1
-for suite in upgrade e2e matrix model browser abuse http clients current-etcd; do $(AGAIN) test SUITE=$$suite RELEASE=1 || exit 1; done
+for suite in upgrade targeted matrix model abuse browser s3 http clients current-etcd; do $(AGAIN) test SUITE=$$suite RELEASE=1 || exit 1; done
 endef
 
 chaos: packages ## random faults under load; SECONDS=300 SEED=n ONLY=Pause RELEASE=1

@@ -74,7 +74,7 @@ fn paths(ours: &str) -> Vec<String> {
     modules.pop();
     let directory = match modules.remove(0) {
         "course" => "tests/course/clusters".to_owned(),
-        "binaries" => "tests/binaries".to_owned(),
+        "acceptance" => "tests/acceptance".to_owned(),
         "served" => "components/scheduler/tests/served".to_owned(),
         name => format!("components/{name}/src"),
     };

@@ -254,7 +254,7 @@ fn only_the_root_package_starts_binaries_in_tests() {
         let features = support.and_then(|support| support.get("features")?.as_array());
         features.is_some_and(|features| features.contains(&"cluster".into()))
     });
-    assert_none(all.iter().map(|m| format!("{}: move these tests to tests/binaries", m.name())));
+    assert_none(all.iter().map(|m| format!("{}: move these tests to tests/acceptance", m.name())));
 }
 
 /// Returns each crate that Cargo compiles with these options, with its version and its features.
@@ -273,7 +273,7 @@ fn compiled(options: &str) -> BTreeSet<String> {
 
 #[test]
 fn binaries_and_tests_use_the_same_library_features() {
-    let most = compiled("--features=e2e,criterion");
+    let most = compiled("--features=outside,criterion");
     for options in
         ["-p=tinykv --edges=no-dev --no-default-features", "--edges=no-dev", "--workspace"]
     {

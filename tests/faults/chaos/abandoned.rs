@@ -56,7 +56,7 @@ impl Run {
             let is_async = self.leave_locks(case, locks, use_async_commit).await;
             expected.push((case, is_committed && is_async));
         }
-        self.testbed.kill(victim);
+        self.machines.kill(victim);
         for (case, is_committed) in expected {
             let overwrite = async |txn: &mut Transaction| -> tinykv_client::Result<()> {
                 for key in keys(case) {
@@ -70,11 +70,11 @@ impl Run {
                 Ok(())
             };
             self.until("abandoned keys are writable", async |run| {
-                run.testbed.client.transact(overwrite).await.map_err(|error| error.to_string())
+                run.machines.client.transact(overwrite).await.map_err(|error| error.to_string())
             })
             .await;
         }
-        self.testbed.restart(victim);
+        self.machines.restart(victim);
     }
 
     /// Writes the locks of a case. Returns whether the stores have accepted async commit for all of them.
@@ -82,7 +82,7 @@ impl Run {
         let keys = keys(case);
         self.until("a transaction leaves its locks", async |run| {
             // GC may roll an attempt back, so each attempt is a new transaction.
-            let client = &run.testbed.client;
+            let client = &run.machines.client;
             let mut txn = client.begin().await.map_err(|error| error.to_string())?;
             for key in &keys {
                 txn.delete(key.clone()).unwrap();

@@ -10,7 +10,7 @@ use util::clock::{Clock, SystemClock};
 
 use crate::Run;
 use crate::load::{LoadState, MEASURED};
-use crate::testbed::STORES;
+use crate::machines::STORES;
 
 /// Timeout of each wait for an expected event.
 const TIMEOUT: Duration = Duration::from_mins(1);
@@ -43,7 +43,7 @@ pub(crate) async fn probe(client: &Client, regions: &mut Vec<Region>) -> Option<
 
 impl Run {
     async fn poll(&mut self) {
-        self.testbed.check_stores();
+        self.machines.check_stores();
         self.load.check();
         tokio::time::sleep(POLL_PERIOD).await;
     }
@@ -89,7 +89,7 @@ impl Run {
     pub(crate) async fn expect_writes(&mut self) {
         let mut regions = self.regions().await;
         self.within(WRITE_TIMEOUT, "every region takes a write", async |run| {
-            let error = probe(&run.testbed.client, &mut regions).await;
+            let error = probe(&run.machines.client, &mut regions).await;
             error.map_or(Ok(()), |error| Err(format!("{regions:?}: {error}")))
         })
         .await;
@@ -97,7 +97,7 @@ impl Run {
 
     pub(crate) async fn regions(&mut self) -> Vec<Region> {
         self.until("the scheduler knows the regions", async |run| {
-            let found = run.testbed.client.scheduler().scan_regions(b"", b"", 0).await;
+            let found = run.machines.client.scheduler().scan_regions(b"", b"", 0).await;
             let found = found.map_err(|error| error.to_string())?;
             Ok(found.into_iter().map(|it| it.region).collect())
         })
@@ -153,16 +153,16 @@ impl Run {
 
     /// If `status` says that the cluster survives the loss of any store, kills one, and all regions must continue.
     pub(crate) async fn challenge_status(&mut self) {
-        let status = self.testbed.ctl("status").unwrap();
+        let status = self.machines.ctl("status").unwrap();
         if status["survives_store_loss"].as_bool().unwrap() {
             let others: Vec<_> =
-                (0..STORES).filter(|index| !self.testbed.is_faulty[*index]).collect();
+                (0..STORES).filter(|index| !self.machines.is_faulty[*index]).collect();
             let victim = *self.rng.pick(&others).unwrap();
-            self.testbed
+            self.machines
                 .note(&format!("  accuracy: store{victim} is killed after {}", status["summary"]));
-            self.testbed.kill(victim);
+            self.machines.kill(victim);
             self.expect_writes().await;
-            self.testbed.restart(victim);
+            self.machines.restart(victim);
         }
     }
 
@@ -171,14 +171,14 @@ impl Run {
         self.expect_health().await;
         self.expect_progress().await;
         self.expect_rates().await;
-        self.testbed.count_hibernated();
-        self.testbed.count_blind_writes();
+        self.machines.count_hibernated();
+        self.machines.count_blind_writes();
     }
 
     /// `status` must report a problem of this kind. Returns its text.
     pub(crate) async fn expect_problem(&mut self, kind: &str) -> String {
         self.until(&format!("status reports {kind}"), async |run| {
-            let status = run.testbed.ctl("status")?;
+            let status = run.machines.ctl("status")?;
             let found = status["problems"].as_array().unwrap().iter().find(|it| it["kind"] == kind);
             found.map(|problem| problem["text"].to_string()).ok_or_else(|| status.to_string())
         })
@@ -187,7 +187,7 @@ impl Run {
 
     pub(crate) async fn expect_health(&mut self) {
         self.until("the cluster is healthy", async |run| {
-            let status = run.testbed.ctl("status")?;
+            let status = run.machines.ctl("status")?;
             // The kills of a run are frequent enough to count as a restart loop.
             let mut problems = status["problems"].as_array().unwrap().iter();
             let is_healthy = problems.all(|problem| problem["kind"] == "restart-loop")
@@ -201,7 +201,7 @@ impl Run {
     pub(crate) async fn finish(&mut self) {
         // In a short run, the load may not have caused a merge yet.
         let events = self.expect_events().await;
-        let end = self.testbed.client.timestamp().await.unwrap();
+        let end = self.machines.client.timestamp().await.unwrap();
         self.load.set_phase(LoadState::Over);
         self.until("the workloads end", async |run| {
             if run.load.check() { Ok(()) } else { Err("a request hangs".to_owned()) }
@@ -210,33 +210,33 @@ impl Run {
         self.load.check_history();
         self.expect_writes().await;
         self.until("the safe point advances", async |run| {
-            let safe_point = run.testbed.client.scheduler().gc_safe_point().await.unwrap();
+            let safe_point = run.machines.client.scheduler().gc_safe_point().await.unwrap();
             if safe_point > end { Ok(()) } else { Err(format!("it is {safe_point}")) }
         })
         .await;
         self.until("all replicas are compared", async |run| {
-            let compared = run.testbed.ctl("check");
+            let compared = run.machines.ctl("check");
             compared.inspect_err(|error| assert!(!error.contains("differs"), "safety: {error}"))
         })
         .await;
-        self.testbed.ctl("backup backup").expect("liveness: a backup succeeds");
+        self.machines.ctl("backup backup").expect("liveness: a backup succeeds");
         self.expect_health().await;
         self.until("a region has hibernated", async |run| {
-            run.testbed.count_hibernated();
-            if run.testbed.peak_hibernated > 0 { Ok(()) } else { Err("none has".to_owned()) }
+            run.machines.count_hibernated();
+            if run.machines.peak_hibernated > 0 { Ok(()) } else { Err("none has".to_owned()) }
         })
         .await;
-        assert_ne!(self.testbed.peak_blind_writes, 0, "no write has skipped its seek");
+        assert_ne!(self.machines.peak_blind_writes, 0, "no write has skipped its seek");
         let operations: u64 = self.load.successes().iter().map(|(_, count)| count).sum();
-        let memory = self.testbed.peak_memory_mib;
-        self.testbed
+        let memory = self.machines.peak_memory_mib;
+        self.machines
             .note(&format!("clean: {operations} operations, at most {memory} MiB, {events:?}"));
     }
 
     /// Returns how often each of the [`EVENTS`] has happened.
     async fn expect_events(&mut self) -> [(&'static str, usize); EVENTS.len()] {
         self.until("the run has reached all cases", async |run| {
-            let logs: String = run.testbed.cluster.logs().map(|(_, log)| log).collect();
+            let logs: String = run.machines.cluster.logs().map(|(_, log)| log).collect();
             assert!(
                 !logs.contains("replicas differ"),
                 "safety: the scheduler has found a difference"

@@ -21,9 +21,9 @@ const HOT_KEYS: usize = 32;
 impl Run {
     /// Adds a store in the zone of another one, waits until it has taken over regions, and removes it again.
     pub(crate) async fn grow_and_shrink(&mut self, neighbour: usize) {
-        self.testbed.set_environment(neighbour);
-        let index = self.testbed.cluster.add_store();
-        let address = self.testbed.cluster.store_address(index).to_owned();
+        self.machines.set_environment(neighbour);
+        let index = self.machines.cluster.add_store();
+        let address = self.machines.cluster.store_address(index).to_owned();
         let id = self
             .until("the new store leads regions", async |run| {
                 let status = run.store_at(&address).await?;
@@ -35,17 +35,17 @@ impl Run {
 
         self.remove_store(id).await;
         self.until("the store has left", async |run| {
-            let stores = run.testbed.client.scheduler().stores(false).await;
+            let stores = run.machines.client.scheduler().stores(false).await;
             let stores = stores.map_err(|error| error.to_string())?;
             let found = stores.iter().find(|store| store.store_id() == id);
             found.map_or(Ok(()), |store| Err(format!("{store:?}")))
         })
         .await;
-        self.testbed.cluster.kill_store(index);
+        self.machines.cluster.kill_store(index);
     }
 
     pub(crate) async fn store_at(&self, address: &str) -> Result<StoreStatus, String> {
-        let stores = self.testbed.client.scheduler().store_statuses().await;
+        let stores = self.machines.client.scheduler().store_statuses().await;
         let mut stores = stores.map_err(|error| error.to_string())?.into_iter();
         let found = stores.rfind(|it| it.store.as_ref().is_some_and(|it| it.address == address));
         found.ok_or_else(|| "the store has not registered".to_owned())
@@ -54,7 +54,7 @@ impl Run {
     /// The scheduler rejects the removal while a move leaves a region without a spare replica.
     async fn remove_store(&mut self, id: StoreId) {
         self.until("the scheduler accepts the removal", async |run| {
-            let removed = run.testbed.client.scheduler().change_store(id, StoreChange::Remove);
+            let removed = run.machines.client.scheduler().change_store(id, StoreChange::Remove);
             removed.await.map_err(|error| error.to_string())
         })
         .await;
@@ -63,13 +63,13 @@ impl Run {
     /// Lets every store count as hot, and sends most requests to a few neighbouring keys, until their region is split.
     pub(crate) async fn heat_range(&mut self) {
         let splits = |run: &Run| -> usize {
-            let logs = run.testbed.cluster.logs();
+            let logs = run.machines.cluster.logs();
             logs.map(|(_, log)| log.matches("splitting a hot region").count()).sum()
         };
         let before = splits(self);
         self.set_hot_percent(1).await;
         let mut hot = JoinSet::new();
-        hot.spawn(use_hot_keys(self.testbed.client.clone()));
+        hot.spawn(use_hot_keys(self.machines.client.clone()));
         self.let_pass(Duration::from_secs(10)).await;
         self.expect_progress().await;
         // The administrator's random moves give the region a new leader too often.
@@ -88,7 +88,7 @@ impl Run {
     async fn set_hot_percent(&mut self, percent: u32) {
         let line = format!("config set schedulers schedule.hot-store-percent={percent}");
         self.until("the setting changes", async |run| {
-            let output = run.testbed.cluster.ctl(&line);
+            let output = run.machines.cluster.ctl(&line);
             if output.stdout.is_empty() { Err(output.stderr) } else { Ok(()) }
         })
         .await;

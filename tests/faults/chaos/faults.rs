@@ -11,7 +11,7 @@ use tinykv_client::{Client, Error};
 use crate::Run;
 use crate::checks::probe;
 use crate::load::LoadState;
-use crate::testbed::{DOWN_TIME, ON_SMALL_DISK, STORES, Testbed, ZONES};
+use crate::machines::{DOWN_TIME, Machines, ON_SMALL_DISK, STORES, ZONES};
 
 /// `status` notices every fault that has lasted this long: two election timeouts, and a margin.
 const STATUS_DELAY: Duration = Duration::from_millis(2500);
@@ -113,14 +113,14 @@ impl Fault {
         Fault::HotRange,
     ];
 
-    pub(crate) fn is_possible_in(self, testbed: &Testbed) -> bool {
-        if self == Fault::AlmostFullDisk && testbed.small_disk.is_none() {
-            testbed.note("skipped: the almost full disk, which needs root");
+    pub(crate) fn is_possible_in(self, machines: &Machines) -> bool {
+        if self == Fault::AlmostFullDisk && machines.small_disk.is_none() {
+            machines.note("skipped: the almost full disk, which needs root");
             return false;
         }
         let disturbs_scheduler = matches!(self, Fault::SlowEtcd | Fault::SilentDeath);
         if disturbs_scheduler && !Interference::is_possible() {
-            testbed.note(&format!("skipped: {self:?}, which needs root"));
+            machines.note(&format!("skipped: {self:?}, which needs root"));
             return false;
         }
         if disturbs_scheduler
@@ -133,16 +133,16 @@ impl Fault {
                     | Fault::WrongClock
             )
         {
-            return testbed.schedulers >= 3;
+            return machines.schedulers >= 3;
         }
-        self != Fault::ZoneLoss || testbed.has_zones
+        self != Fault::ZoneLoss || machines.has_zones
     }
 }
 
 impl Run {
     pub(crate) async fn inject(&mut self, fault: Fault) {
         let victim = self.choose_victim(fault);
-        self.testbed.note(&format!("{fault:?} store{victim}"));
+        self.machines.note(&format!("{fault:?} store{victim}"));
         match fault {
             Fault::Challenge => self.challenge_status().await,
             Fault::Kill => self.kill(victim, Duration::ZERO).await,
@@ -204,66 +204,66 @@ impl Run {
     }
 
     async fn kill(&mut self, victim: usize, at_least: Duration) {
-        self.testbed.kill(victim);
+        self.machines.kill(victim);
         self.endure(at_least).await;
-        self.testbed.restart(victim);
+        self.machines.restart(victim);
     }
 
     async fn terminate(&mut self, victim: usize) {
-        self.testbed.cluster.stop_store(victim);
-        self.testbed.is_faulty[victim] = true;
+        self.machines.cluster.stop_store(victim);
+        self.machines.is_faulty[victim] = true;
         self.expect_writes().await;
-        self.testbed.restart(victim);
+        self.machines.restart(victim);
     }
 
     async fn pause(&mut self, victim: usize) {
-        self.testbed.is_faulty[victim] = true;
-        self.testbed.cluster.store(victim).pause();
+        self.machines.is_faulty[victim] = true;
+        self.machines.cluster.store(victim).pause();
         self.endure(Duration::ZERO).await;
-        self.testbed.cluster.store(victim).resume();
-        self.testbed.is_faulty[victim] = false;
+        self.machines.cluster.store(victim).resume();
+        self.machines.is_faulty[victim] = false;
     }
 
     async fn partition(&mut self, victim: usize) {
-        self.testbed.is_faulty[victim] = true;
-        self.testbed.set_cut_off(victim, true).await;
+        self.machines.is_faulty[victim] = true;
+        self.machines.set_cut_off(victim, true).await;
         self.endure(Duration::ZERO).await;
-        self.testbed.set_cut_off(victim, false).await;
-        self.testbed.is_faulty[victim] = false;
+        self.machines.set_cut_off(victim, false).await;
+        self.machines.is_faulty[victim] = false;
     }
 
     async fn lose_zone(&mut self, zone: &str) {
         let victims: Vec<usize> = (0..STORES).filter(|index| ZONES[*index] == zone).collect();
         for victim in &victims {
-            self.testbed.kill(*victim);
+            self.machines.kill(*victim);
         }
         self.endure(Duration::ZERO).await;
         for victim in &victims {
-            self.testbed.restart(*victim);
+            self.machines.restart(*victim);
         }
     }
 
     fn kill_all(&mut self) {
-        (0..STORES).for_each(|index| self.testbed.kill(index));
-        self.testbed.cluster.kill_scheduler();
-        self.testbed.cluster.start_scheduler();
-        (0..STORES).for_each(|index| self.testbed.restart(index));
+        (0..STORES).for_each(|index| self.machines.kill(index));
+        self.machines.cluster.kill_scheduler();
+        self.machines.cluster.start_scheduler();
+        (0..STORES).for_each(|index| self.machines.restart(index));
     }
 
     /// Transactions need timestamps, but raw requests continue, even if a store dies as well.
     async fn kill_scheduler(&mut self, victim: usize) {
         // A new client has current routes. In an old route, all replicas but the victim may have moved away.
-        let client = Client::connect(self.testbed.cluster.address()).await.unwrap();
+        let client = Client::connect(self.machines.cluster.address()).await.unwrap();
         let mut regions = self.regions().await;
         probe(&client, &mut regions.clone()).await;
-        self.testbed.cluster.kill_scheduler();
-        self.testbed.kill(victim);
+        self.machines.cluster.kill_scheduler();
+        self.machines.kill(victim);
         self.let_pass(STATUS_DELAY).await;
         // The first put may find its connection broken, and is not retried.
         probe(&client, &mut regions).await;
         let error = probe(&client, &mut regions).await;
-        self.testbed.cluster.start_scheduler();
-        self.testbed.restart(victim);
+        self.machines.cluster.start_scheduler();
+        self.machines.restart(victim);
         // After a split or a merge at a raw key, only the scheduler tells a client the new range.
         self.until("each failed put is explained by a split or a merge", async |run| {
             let current = run.regions().await;
@@ -278,30 +278,30 @@ impl Run {
     }
 
     async fn disturb_disk(&mut self, victim: usize, fault: DiskFault) {
-        self.testbed.is_faulty[victim] = true;
-        self.testbed.set_disk(victim, fault);
+        self.machines.is_faulty[victim] = true;
+        self.machines.set_disk(victim, fault);
         self.endure(Duration::ZERO).await;
-        self.testbed.set_disk(victim, DiskFault::None);
+        self.machines.set_disk(victim, DiskFault::None);
         // The checks may have taken so long that the watchdog has stopped the store.
-        if self.testbed.cluster.store(victim).log().contains("the store hangs") {
+        if self.machines.cluster.store(victim).log().contains("the store hangs") {
             self.expect_exit(victim).await;
-            self.testbed.restart(victim);
+            self.machines.restart(victim);
         }
-        self.testbed.is_faulty[victim] = false;
+        self.machines.is_faulty[victim] = false;
     }
 
     /// No store is marked as faulty, so none may hang.
     async fn slow_down_flushes(&mut self) {
-        (0..STORES).for_each(|index| self.testbed.set_disk(index, DiskFault::SlowFlush));
+        (0..STORES).for_each(|index| self.machines.set_disk(index, DiskFault::SlowFlush));
         self.let_pass(Duration::from_secs(15)).await;
         self.expect_writes().await;
-        (0..STORES).for_each(|index| self.testbed.set_disk(index, DiskFault::None));
+        (0..STORES).for_each(|index| self.machines.set_disk(index, DiskFault::None));
     }
 
     /// The store must exit on its own while the fault lasts, and say why.
     async fn lose_disk(&mut self, victim: usize, fault: DiskFault) {
-        self.testbed.is_faulty[victim] = true;
-        self.testbed.set_disk(victim, fault);
+        self.machines.is_faulty[victim] = true;
+        self.machines.set_disk(victim, fault);
         self.endure(Duration::ZERO).await;
         let (code, log) = self.expect_exit(victim).await;
         if matches!(fault, DiskFault::NoSpace) {
@@ -310,65 +310,65 @@ impl Run {
             assert!(code == Some(1) && log.contains("has made no progress"), "{code:?}");
         }
         self.challenge_status().await;
-        self.testbed.set_disk(victim, DiskFault::None);
-        self.testbed.restart(victim);
+        self.machines.set_disk(victim, DiskFault::None);
+        self.machines.restart(victim);
     }
 
     /// Returns the exit code and the log of a store.
     async fn expect_exit(&mut self, victim: usize) -> (Option<i32>, String) {
         let has_exited =
-            async |run: &mut Run| run.testbed.exit_status(victim).ok_or_else(String::new);
+            async |run: &mut Run| run.machines.exit_status(victim).ok_or_else(String::new);
         let status = self.until("the store exits", has_exited).await;
-        (status.code(), self.testbed.cluster.take_store(victim).log())
+        (status.code(), self.machines.cluster.take_store(victim).log())
     }
 
     async fn fill_disk(&mut self, victim: usize) {
-        self.testbed.is_faulty[victim] = true;
+        self.machines.is_faulty[victim] = true;
         // A store is almost full below 64 MiB, and full below 32 MiB.
         let free_mib = *self.rng.pick(&[24, 48]).unwrap();
-        let filler = self.testbed.small_disk.as_ref().unwrap().fill_up_to(free_mib << 20);
+        let filler = self.machines.small_disk.as_ref().unwrap().fill_up_to(free_mib << 20);
         self.endure(Duration::ZERO).await;
         fs::remove_file(filler).unwrap();
         // A flush or a compaction may have needed more than was left.
-        if self.testbed.cluster.store(victim).log().contains("No space left on device") {
+        if self.machines.cluster.store(victim).log().contains("No space left on device") {
             self.expect_exit(victim).await;
-            self.testbed.restart(victim);
+            self.machines.restart(victim);
         }
-        self.testbed.is_faulty[victim] = false;
+        self.machines.is_faulty[victim] = false;
     }
 
     async fn restore_old_directory(&mut self, victim: usize) {
-        let dir = self.testbed.cluster.data_of(victim);
+        let dir = self.machines.cluster.data_of(victim);
         let old = dir.with_extension("old");
         let current = dir.with_extension("current");
-        self.testbed.cluster.copy_data(victim, &old);
+        self.machines.cluster.copy_data(victim, &old);
         self.let_pass(STATUS_DELAY).await;
-        self.testbed.kill(victim);
+        self.machines.kill(victim);
         // A start renews the store epoch, however little the store has done since the copy.
-        self.testbed.restart(victim);
-        self.testbed.kill(victim);
+        self.machines.restart(victim);
+        self.machines.kill(victim);
         fs::rename(&dir, &current).unwrap();
         fs::rename(&old, &dir).unwrap();
         // A supervisor tries more than once.
         for _ in 0..2 {
-            self.expect_rejection(&dir, self.testbed.cluster.store_address(victim));
+            self.expect_rejection(&dir, self.machines.cluster.store_address(victim));
         }
         self.endure(Duration::ZERO).await;
         fs::remove_dir_all(&dir).unwrap();
         fs::rename(&current, &dir).unwrap();
-        self.testbed.restart(victim);
+        self.machines.restart(victim);
     }
 
     async fn start_clone(&mut self, victim: usize) {
-        let clone = self.testbed.cluster.home().join("clone");
-        self.testbed.cluster.copy_data(victim, &clone);
+        let clone = self.machines.cluster.home().join("clone");
+        self.machines.cluster.copy_data(victim, &clone);
         self.expect_rejection(&clone, "127.0.0.1:0");
         fs::remove_dir_all(clone).unwrap();
         self.expect_writes().await;
     }
 
     fn expect_rejection(&self, dir: &Path, address: &str) {
-        let reason = self.testbed.cluster.start_rejected_store(dir, address);
+        let reason = self.machines.cluster.start_rejected_store(dir, address);
         assert!(reason.contains("older copy") || reason.contains("is a clone"), "{reason}");
     }
 
@@ -376,7 +376,7 @@ impl Run {
     async fn flood_range_deletes(&mut self) {
         const DELETES: u32 = 10_000;
         self.load.set_phase(LoadState::Idle);
-        let raw = self.testbed.client.raw();
+        let raw = self.machines.client.raw();
         // One at a time, because the engine joins the range deletes of a batch.
         for end in 1..=DELETES {
             let trimmed =
@@ -385,7 +385,7 @@ impl Run {
             if end.is_multiple_of(500) {
                 // A read fragments the tombstones of its store. This key follows the range, and so shares its region.
                 raw.get("storm0").await.expect("liveness: other keys stay readable");
-                self.testbed.check_stores();
+                self.machines.check_stores();
             }
         }
         self.load.set_phase(LoadState::Running);
@@ -394,7 +394,7 @@ impl Run {
     async fn kill_while_idle(&mut self, victim: usize) {
         self.load.set_phase(LoadState::Idle);
         self.let_pass(STATUS_DELAY).await;
-        self.testbed.count_hibernated();
+        self.machines.count_hibernated();
         self.kill(victim, Duration::ZERO).await;
         self.load.set_phase(LoadState::Running);
     }

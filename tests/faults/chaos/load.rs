@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rpc::Cluster as _;
+use test_support::cluster::testbed::wait_for_replicas;
 use test_support::registers::Registers;
-use test_support::wait::eventually;
 use tinykv_client::{Client, Error, MemoryQuota};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use util::Rng;
 
 use crate::atomic;
-use crate::testbed::Testbed;
+use crate::machines::Machines;
 use crate::workloads::{self, History, Queue};
 
 pub(crate) const REPLICAS: usize = 3;
@@ -89,14 +89,10 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    pub(crate) async fn start(testbed: &Testbed, rng: &Rng) -> Self {
-        let client = &testbed.client;
-        eventually("three voters", async || {
-            let found = client.scheduler().region(b"").await.ok()??;
-            (found.region.voters().count() >= REPLICAS).then_some(())
-        })
-        .await;
-        workloads::open_accounts(client).await;
+    pub(crate) async fn start(machines: &Machines, rng: &Rng) -> Self {
+        let client = &machines.client;
+        wait_for_replicas(client).await;
+        workloads::bank().open(client).await;
         let history =
             History { clock: AtomicU64::new(0), registers: Mutex::new(Registers::default()) };
         let mut load = Load {
@@ -122,7 +118,7 @@ impl Load {
             load.spawn(source, format!("count{number}"), |task| atomic::count(task, counter));
         }
         for number in 0..2 {
-            load.spawn(source, format!("bank{number}"), workloads::bank);
+            load.spawn(source, format!("bank{number}"), |task| workloads::teller(task, number));
             load.spawn(source, format!("etcd{number}"), crate::etcd::lock);
         }
         // The mirrors share feeds, and compete for so little memory that a late one needs several rounds.

@@ -9,7 +9,7 @@
 //! | safety | Reads return what was acknowledged. Replicas are equal. No region loses a voter. Timestamps and ids never repeat or go back. | `workloads`, `atomic`, `etcd`, `load`, `checks`, `schedulers` |
 //! | liveness | Every region takes writes while a minority is faulty. Afterwards the cluster becomes healthy, the safe point advances, and a backup succeeds. | `checks` |
 //! | accuracy | Whenever `status` says that the cluster survives the loss of any store, it does. | `checks` |
-//! | bounds | No store exceeds its setting `memory`, hangs, or exits without a reason. | `testbed` |
+//! | bounds | No store exceeds its setting `memory`, hangs, or exits without a reason. | `machines` |
 //!
 //! A seed decides the settings, the faults and the requests, but not the timing of the processes. So a replay is
 //! likely, not certain, to fail again. A failure keeps the logs and the stacks of all threads.
@@ -23,10 +23,10 @@ mod elastic;
 mod etcd;
 mod faults;
 mod load;
+mod machines;
 mod removal;
 mod schedulers;
 mod sick;
-mod testbed;
 mod workloads;
 
 use std::time::Duration;
@@ -37,12 +37,12 @@ use util::clock::{Clock, Instant, SystemClock};
 
 use crate::faults::Fault;
 use crate::load::{Load, MEASURED};
-use crate::testbed::Testbed;
+use crate::machines::Machines;
 
 /// One cluster from its start to the final checks.
 struct Run {
     load: Load,
-    testbed: Testbed,
+    machines: Machines,
     rng: Rng,
     /// The rates of the [`MEASURED`] kinds of tasks after each fault so far, in operations per minute.
     rates: Vec<[u128; MEASURED.len()]>,
@@ -66,9 +66,9 @@ fn clusters_stay_safe_and_live_under_faults() {
 /// Injects each fault once, in a random order, as far as there is time.
 async fn run(seed: u64, deadline: Instant) {
     let mut rng = Rng::new(seed);
-    let testbed = Testbed::start(seed, &mut rng).await;
-    let load = Load::start(&testbed, &rng).await;
-    let mut run = Run { load, testbed, rng, rates: Vec::new() };
+    let machines = Machines::start(seed, &mut rng).await;
+    let load = Load::start(&machines, &rng).await;
+    let mut run = Run { load, machines, rng, rates: Vec::new() };
     run.expect_recovery().await;
 
     let mut faults = Fault::ALL.to_vec();
@@ -76,7 +76,7 @@ async fn run(seed: u64, deadline: Instant) {
         faults.retain(|fault| only.split(',').any(|name| name == format!("{fault:?}")));
         assert!(!faults.is_empty(), "there is no fault {only}");
     }
-    faults.retain(|fault| fault.is_possible_in(&run.testbed));
+    faults.retain(|fault| fault.is_possible_in(&run.machines));
     run.rng.shuffle(&mut faults);
     for fault in faults {
         run.inject(fault).await;

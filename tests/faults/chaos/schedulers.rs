@@ -60,7 +60,7 @@ pub(crate) async fn use_up_timestamps(mut task: Task) {
 impl Run {
     pub(crate) async fn leading_scheduler(&mut self) -> usize {
         self.until("a scheduler leads", async |run| {
-            let members = run.testbed.ctl("members")?;
+            let members = run.machines.ctl("members")?;
             let rows = members.as_array().unwrap();
             rows.iter().position(|row| row["leads"] == true).ok_or_else(|| members.to_string())
         })
@@ -68,7 +68,7 @@ impl Run {
     }
 
     pub(crate) fn scheduler(&mut self, index: usize) -> &mut Server {
-        &mut self.testbed.cluster.schedulers()[index]
+        &mut self.machines.cluster.schedulers()[index]
     }
 
     /// The other schedulers must take over, and `status` must report the missing one.
@@ -88,7 +88,7 @@ impl Run {
                 process.as_ref().unwrap().resume();
             } else {
                 process.take().unwrap().wait();
-                self.testbed.cluster.start_scheduler();
+                self.machines.cluster.start_scheduler();
             }
             self.expect_recovery().await;
         }
@@ -112,15 +112,15 @@ impl Run {
         self.scheduler(index).process = None;
         self.expect_failover().await;
         let name = self.scheduler(index).name.clone();
-        std::fs::remove_dir_all(self.testbed.cluster.home().join(&name)).unwrap();
+        std::fs::remove_dir_all(self.machines.cluster.home().join(&name)).unwrap();
         self.until("the member is removed", async |run| {
-            if !run.testbed.ctl("members")?.to_string().contains(&name) {
+            if !run.machines.ctl("members")?.to_string().contains(&name) {
                 return Ok(());
             }
-            run.testbed.ctl(&format!("members remove {name}")).map(drop)
+            run.machines.ctl(&format!("members remove {name}")).map(drop)
         })
         .await;
-        self.testbed.cluster.rejoin_scheduler(index);
+        self.machines.cluster.rejoin_scheduler(index);
     }
 }
 

@@ -15,8 +15,8 @@ use test_support::cluster::{
 use util::clock::{Clock, SystemClock};
 
 use crate::Run;
+use crate::machines::ZONES;
 use crate::schedulers::send;
-use crate::testbed::ZONES;
 
 /// Timestamps must flow again this long after the leading scheduler has failed.
 const FAILOVER_MAX: Duration = Duration::from_secs(10);
@@ -29,7 +29,7 @@ const DAY: Duration = Duration::from_hours(24);
 impl Run {
     fn scheduler_data(&mut self, index: usize) -> PathBuf {
         let name = self.scheduler(index).name.clone();
-        self.testbed.cluster.home().join(name)
+        self.machines.cluster.home().join(name)
     }
 
     /// Another scheduler must serve the client that was connected to the old leader.
@@ -37,40 +37,40 @@ impl Run {
         let began = SystemClock.now();
         let name = self.scheduler(old).name.clone();
         self.within(FAILOVER_MAX, "another scheduler issues timestamps", async |run| {
-            let scheduler = run.testbed.client.scheduler();
+            let scheduler = run.machines.client.scheduler();
             let (_, leader) = scheduler.members().await.map_err(|error| error.to_string())?;
             scheduler.timestamp().await.map_err(|error| error.to_string())?;
             leader.filter(|leader| leader.name != name).ok_or_else(|| format!("{name} leads"))
         })
         .await;
         let took = SystemClock.now().since(began);
-        self.testbed.note(&format!("  failover after {took:.1?}"));
+        self.machines.note(&format!("  failover after {took:.1?}"));
         assert!(took <= FAILOVER_MAX, "liveness: the failover took {took:?}");
     }
 
     pub(crate) async fn boot_empty_founder(&mut self) {
-        self.testbed.cluster.kill_scheduler();
+        self.machines.cluster.kill_scheduler();
         let data = self.scheduler_data(0);
         let old = data.with_extension("old");
         fs::rename(&data, &old).unwrap();
-        self.testbed.cluster.spawn_joining_scheduler(0, true);
+        self.machines.cluster.spawn_joining_scheduler(0, true);
         self.until("the founder waits for the others", async |run| {
-            let log = run.testbed.cluster.scheduler().log();
+            let log = run.machines.cluster.scheduler().log();
             assert!(!log.contains("etcd started"), "safety: a second cluster is formed");
             if log.contains("waiting to join") { Ok(()) } else { Err(log) }
         })
         .await;
-        let status = self.testbed.ctl("--timeout=1s status").unwrap_err();
+        let status = self.machines.ctl("--timeout=1s status").unwrap_err();
         assert!(status.contains("waits to join"), "accuracy: {status}");
         self.scheduler(0).process = None;
         fs::remove_dir_all(&data).unwrap();
         fs::rename(&old, &data).unwrap();
-        self.testbed.cluster.start_scheduler();
+        self.machines.cluster.start_scheduler();
     }
 
     pub(crate) async fn slow_down_etcd(&mut self) {
         let elections = |run: &Run| -> usize {
-            let schedulers = run.testbed.cluster.logs().take(run.testbed.schedulers);
+            let schedulers = run.machines.cluster.logs().take(run.machines.schedulers);
             schedulers.map(|(_, log)| log.matches("elected, term").count()).sum()
         };
         let slow_down = |index| Interference::delay_syncs(self.etcd_of(index), 600);
@@ -89,11 +89,11 @@ impl Run {
 
     pub(crate) async fn vanish(&mut self, store: usize) {
         let leader = self.leading_scheduler().await;
-        self.testbed.is_faulty[store] = true;
+        self.machines.is_faulty[store] = true;
         let scheduler = self.scheduler(leader).process.as_ref().unwrap().id();
-        let processes = [scheduler, self.etcd_of(leader), self.testbed.cluster.store(store).id()];
+        let processes = [scheduler, self.etcd_of(leader), self.machines.cluster.store(store).id()];
         let _scheduler = Interference::drop_packets(&self.scheduler(leader).address);
-        let _store = Interference::drop_packets(self.testbed.cluster.store_address(store));
+        let _store = Interference::drop_packets(self.machines.cluster.store_address(store));
         for process in processes {
             send(process, Signal::STOP);
         }
@@ -102,25 +102,25 @@ impl Run {
         for process in processes {
             send(process, Signal::CONT);
         }
-        self.testbed.is_faulty[store] = false;
+        self.machines.is_faulty[store] = false;
     }
 
     pub(crate) async fn flip_data_bit(&mut self, victim: usize) {
         // A start flushes the memtables, so that there are files.
-        self.testbed.kill(victim);
-        self.testbed.restart(victim);
+        self.machines.kill(victim);
+        self.machines.restart(victim);
         self.expect_health().await;
-        self.testbed.is_faulty[victim] = true;
-        let kv = self.testbed.cluster.data_of(victim).join("kv");
+        self.machines.is_faulty[victim] = true;
+        let kv = self.machines.cluster.data_of(victim).join("kv");
         let mut flipped: Option<PathBuf> = None;
         self.until("the store finds the flipped bit", async |run| {
-            if run.testbed.cluster.store(victim).log().contains("the store is damaged") {
+            if run.machines.cluster.store(victim).log().contains("the store is damaged") {
                 return Ok(());
             }
             // A compaction may remove the file without reading the bit.
             if flipped.as_ref().is_none_or(|file| !file.exists()) {
                 flipped = flip_random_bit(&kv, Damage::is_data_file, &mut run.rng);
-                run.testbed.note(&format!("  a bit flips in {flipped:?}"));
+                run.machines.note(&format!("  a bit flips in {flipped:?}"));
             }
             Err(format!("{flipped:?}"))
         })
@@ -128,9 +128,9 @@ impl Run {
         self.expect_writes().await;
         assert!(flipped.is_some(), "safety: a store without a flipped bit reports damage");
 
-        let address = self.testbed.cluster.store_address(victim).to_owned();
+        let address = self.machines.cluster.store_address(victim).to_owned();
         let is_alone_in_zone = ZONES.iter().filter(|zone| **zone == ZONES[victim]).count() == 1;
-        let has_room = !(self.testbed.has_zones && is_alone_in_zone);
+        let has_room = !(self.machines.has_zones && is_alone_in_zone);
         let id = self
             .within(EVACUATION_MAX, "the replicas have moved, or have nowhere to go", async |run| {
                 let status = run.store_at(&address).await?;
@@ -146,9 +146,9 @@ impl Run {
 
     /// Replaces the disk of a store in place, as `docs/operate/corruption.md` says.
     async fn replace_disk(&mut self, victim: usize, id: u64) {
-        self.testbed.kill(victim);
+        self.machines.kill(victim);
         self.until("the store is forgotten", async |run| {
-            let scheduler = run.testbed.client.scheduler();
+            let scheduler = run.machines.client.scheduler();
             scheduler
                 .change_store(id.into(), StoreChange::Forget)
                 .await
@@ -156,25 +156,25 @@ impl Run {
         })
         .await;
         // The directory itself may be a mount point.
-        for entry in fs::read_dir(self.testbed.cluster.data_of(victim)).unwrap() {
+        for entry in fs::read_dir(self.machines.cluster.data_of(victim)).unwrap() {
             let path = entry.unwrap().path();
             if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }.unwrap();
         }
-        self.testbed.restart(victim);
+        self.machines.restart(victim);
         self.expect_health().await;
     }
 
     /// The reads of a store's files fail for a while. Afterwards it is healthy without an administrator.
     pub(crate) async fn fail_reads(&mut self, victim: usize) {
         // A start flushes the memtables, so that there are files.
-        self.testbed.kill(victim);
-        self.testbed.restart(victim);
-        self.testbed.is_faulty[victim] = true;
-        let data = self.testbed.cluster.data_of(victim);
-        self.testbed.set_disk(victim, DiskFault::BadSectors);
+        self.machines.kill(victim);
+        self.machines.restart(victim);
+        self.machines.is_faulty[victim] = true;
+        let data = self.machines.cluster.data_of(victim);
+        self.machines.set_disk(victim, DiskFault::BadSectors);
         self.until("the store notices the failing reads", async |run| {
             mark_bad(&data, "kv/*.sst");
-            let log = run.testbed.cluster.store(victim).log();
+            let log = run.machines.cluster.store(victim).log();
             let has_noticed =
                 log.contains("the store is damaged") || log.contains("after a failed read");
             if has_noticed { Ok(()) } else { Err("it has not".to_owned()) }
@@ -182,14 +182,14 @@ impl Run {
         .await;
         self.let_pass(Duration::from_secs(3)).await;
         self.expect_writes().await;
-        self.testbed.set_disk(victim, DiskFault::None);
+        self.machines.set_disk(victim, DiskFault::None);
         self.expect_health().await;
-        self.testbed.is_faulty[victim] = false;
+        self.machines.is_faulty[victim] = false;
     }
 
     pub(crate) async fn flip_metadata_bit(&mut self) {
         let leader = self.leading_scheduler().await;
-        let config = self.testbed.client.scheduler().cluster_config().await.unwrap();
+        let config = self.machines.client.scheduler().cluster_config().await.unwrap();
         let record = config.encode_to_vec();
         let file = self.scheduler_data(leader).join("etcd/data/member/snap/db");
         self.until("status reports the corrupt metadata", async |run| {
@@ -200,13 +200,13 @@ impl Run {
             {
                 flip_bits(&file, start + record.len() as u64 - 1, 0b10).unwrap();
             }
-            let status = run.testbed.ctl("status")?.to_string();
+            let status = run.machines.ctl("status")?.to_string();
             if status.contains("metadata-damaged") { Ok(()) } else { Err(status) }
         })
         .await;
         self.expect_successor(leader).await;
         assert_eq!(
-            self.testbed.client.scheduler().cluster_config().await.unwrap(),
+            self.machines.client.scheduler().cluster_config().await.unwrap(),
             config,
             "safety"
         );
@@ -215,8 +215,8 @@ impl Run {
 
     pub(crate) async fn shift_clock(&mut self, store: usize) {
         let leader = self.leading_scheduler().await;
-        let client = self.testbed.client.clone();
-        let machine = [self.scheduler_data(leader), self.testbed.cluster.data_of(store)];
+        let client = self.machines.client.clone();
+        let machine = [self.scheduler_data(leader), self.machines.cluster.data_of(store)];
         let wall_ms = || u64::try_from(SystemClock.wall().as_millis()).unwrap();
         let check = async |run: &mut Run| {
             let (timestamp, time) =
@@ -256,8 +256,8 @@ impl Run {
             self.until("the time is right", &check).await;
             self.expect_problem("clock-offset").await;
         }
-        self.testbed.cluster.kill_scheduler();
-        self.testbed.cluster.start_scheduler();
+        self.machines.cluster.kill_scheduler();
+        self.machines.cluster.start_scheduler();
         self.until("the time is right after a restart", &check).await;
         for data in &machine {
             set_clock(data, 0);

@@ -8,10 +8,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rpc::Cluster as _;
+use test_support::cluster::bank::Bank;
 use test_support::registers::{Moment, Registers};
 use tinykv_client::KeyRange;
 use tinykv_client::error::Cause;
-use tinykv_client::{Client, Result, Transaction};
+use tinykv_client::{Client, Result};
 use tokio::time::{Instant, timeout_at};
 use util::Rng;
 use util::clock::{Clock as _, SystemClock};
@@ -22,7 +23,6 @@ use crate::load::Task;
 pub(crate) const PREFIXES: [&str; 4] = ["b", "h", "n", "t"];
 
 const ACCOUNTS: usize = 8;
-const BALANCE: u64 = 100;
 const ROWS_PER_WRITER: u64 = 500;
 const ROW_BYTES: usize = 1024;
 
@@ -112,40 +112,20 @@ pub(crate) async fn rows(mut task: Task, writer: u64) {
     }
 }
 
-fn account(index: usize) -> String {
-    format!("{}/account/{index}", PREFIXES[index % PREFIXES.len()])
+pub(crate) fn bank() -> Bank {
+    Bank::new(
+        (0..ACCOUNTS).map(|index| format!("{}/account/{index}", PREFIXES[index % PREFIXES.len()])),
+    )
 }
 
-pub(crate) async fn open_accounts(client: &Client) {
-    let open = client.transact(async |txn| {
-        (0..ACCOUNTS).try_for_each(|index| txn.put(account(index), value(BALANCE, 8)))
-    });
-    open.await.unwrap();
-}
-
-/// Moves money between accounts in different regions. Each snapshot must have the same sum.
-pub(crate) async fn bank(mut task: Task) {
+/// Moves money between accounts in different regions.
+pub(crate) async fn teller(mut task: Task, number: usize) {
+    let mut teller = bank().teller(format!("{}/journal", PREFIXES[number]));
     while task.pace(20).await {
-        let mut accounts: [usize; ACCOUNTS] = std::array::from_fn(|index| index);
-        task.rng.shuffle(&mut accounts);
-        let Ok(txn) = task.client.begin().await else { continue };
-        if transfer(txn, accounts[0], accounts[1]).await.is_ok() {
+        if teller.transfer(&task.client, &mut task.rng).await.is_ok() {
             task.count_success();
         }
     }
-}
-
-async fn transfer(mut txn: Transaction, from: usize, to: usize) -> Result<()> {
-    let mut balances = Vec::new();
-    for index in 0..ACCOUNTS {
-        balances.push(number_of(txn.get(account(index)).await?.as_ref()));
-    }
-    let sum: u64 = balances.iter().sum();
-    assert_eq!(sum, BALANCE * ACCOUNTS as u64, "{balances:?} at {}", txn.start());
-    let amount = balances[from].min(7);
-    txn.put(account(from), value(balances[from] - amount, 8))?;
-    txn.put(account(to), value(balances[to] + amount, 8))?;
-    txn.commit().await.map(drop)
 }
 
 /// Keeps a mirror of all accounts and rows with a watch, which it sometimes cuts and resumes. It scans again if the
@@ -156,6 +136,7 @@ pub(crate) async fn mirror(mut task: Task, late_ms: u64) {
     // The transactional queue, which deletes ranges, follows this range.
     const END: &str = "t0";
     let client = task.client.clone();
+    let bank = bank();
     let scan = async |at| {
         let pairs = client.snapshot(at).scan(KeyRange::new(PREFIXES[0], END)).await?;
         Result::<BTreeMap<Bytes, Bytes>>::Ok(pairs.into_iter().filter(is_mirrored).collect())
@@ -200,9 +181,7 @@ pub(crate) async fn mirror(mut task: Task, late_ms: u64) {
                         None => mirror.remove(&key),
                     };
                 }
-                let balances =
-                    (0..ACCOUNTS).map(|index| number_of(mirror.get(account(index).as_bytes())));
-                assert_eq!(balances.sum::<u64>(), BALANCE * ACCOUNTS as u64, "the mirror at {at}");
+                bank.audit(at.get(), |account| mirror.get(account));
                 if task.rng.chance(1, 500) {
                     task.pace(pause).await;
                 }

@@ -10,7 +10,7 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::backups::{Fault, Form};
 use crate::ctl::{Attempt, until, until_within};
-use crate::fixture::Fixture;
+use crate::fixture::{Fixture, now};
 use crate::history::History;
 use crate::model::{Key, NAMES};
 use crate::regions::members;
@@ -80,7 +80,7 @@ impl Fixture<'_> {
 
     /// Commits the primary key of a transaction, and leaves the other key locked.
     async fn abandon(&mut self, primary: &'static str, secondary: &'static str) {
-        let start_version = self.main.now().await;
+        let start_version = now(&self.main).await;
         let value = format!("v{}", self.timestamps.len());
         for name in [primary, secondary] {
             until("a prewrite", async || {
@@ -100,7 +100,7 @@ impl Fixture<'_> {
             })
             .await;
         }
-        let commit_version = self.main.now().await;
+        let commit_version = now(&self.main).await;
         until("a commit", async || {
             let (mut store, context) = self.leader_of(primary).await?;
             let keys = vec![Bytes::from(primary)];

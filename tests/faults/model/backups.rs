@@ -8,7 +8,7 @@ use serde_json::Value;
 use util::Rng;
 
 use crate::ctl::Ctl;
-use crate::fixture::Fixture;
+use crate::fixture::{Fixture, read_all, write_all};
 use crate::model::Pairs;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -290,17 +290,17 @@ impl Fixture<'_> {
         };
         let mut command = start();
         if is_killed {
-            command.wait_for(async || !self.spare.read().await.is_empty()).await;
+            command.wait_for(async || !read_all(&self.spare).await.is_empty()).await;
             self.history.count("restore: killed", command.kill().await.is_none());
             command = start();
         }
         let has_succeeded = command.finish().await.is_some();
-        let found = self.spare.read().await;
+        let found = read_all(&self.spare).await;
         // If the first attempt has finished, the second one is rejected. The caller then compares the keys all the same.
         let is_restored = has_succeeded || (is_killed && !found.is_empty());
         assert!(is_restored || found.is_empty(), "a rejected restore has written {found:?}");
         let deletes: Vec<_> = found.keys().map(|key| (key.clone(), None)).collect();
-        self.spare.write(&deletes).await;
+        write_all(&self.spare, &deletes).await;
         is_restored.then_some(found)
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use proto::metapb::Region;
+use test_support::cluster::testbed::Testbed;
 use test_support::cluster::{Cluster, Settings};
 use test_support::wait::TIMEOUT;
 use tinykv_client::{Client, Config};
@@ -40,67 +41,56 @@ const STORE: [&str; 6] = [
 /// The number of lines of each server's log in the report of a failure.
 const LOG_LINES: usize = 12;
 
-/// A cluster with its client.
-pub(crate) struct Testbed {
-    pub(crate) cluster: Cluster,
-    pub(crate) client: Client,
+/// Starts a cluster that is small enough for many of them to run side by side.
+pub(crate) async fn start_testbed(stores: usize, scheduler: &[&'static str]) -> Testbed {
+    let scheduler = [&ENGINE[..], scheduler].concat();
+    let store = [&ENGINE[..], &STORE[..]].concat();
+    let settings = Settings { scheduler, store, is_one_of_many: true, ..Settings::default() };
+    let cluster = Cluster::start(stores, &settings);
+    // A raw write that the client has timed out on could overtake the next one.
+    let config = Config { store_timeout: TIMEOUT, ..Config::default() };
+    let connect = async || Ok(Client::connect_with(cluster.address(), config.clone()).await?);
+    let client = until("the scheduler", connect).await;
+    Testbed { cluster, client }
 }
 
-impl Testbed {
-    async fn start(stores: usize) -> Self {
-        Self::start_with(stores, &SCHEDULER).await
-    }
+pub(crate) async fn now(testbed: &Testbed) -> u64 {
+    until("a timestamp", async || Ok(testbed.client.timestamp().await?.get())).await
+}
 
-    pub(crate) async fn start_with(stores: usize, scheduler: &[&'static str]) -> Self {
-        let scheduler = [&ENGINE[..], scheduler].concat();
-        let store = [&ENGINE[..], &STORE[..]].concat();
-        let settings = Settings { scheduler, store, is_one_of_many: true, ..Settings::default() };
-        let cluster = Cluster::start(stores, &settings);
-        // A raw write that the client has timed out on could overtake the next one.
-        let config = Config { store_timeout: TIMEOUT, ..Config::default() };
-        let connect = async || Ok(Client::connect_with(cluster.address(), config.clone()).await?);
-        let client = until("the scheduler", connect).await;
-        Testbed { cluster, client }
-    }
+/// Reads all keys. This also resolves all locks.
+pub(crate) async fn read_all(testbed: &Testbed) -> Pairs {
+    let text = |bytes: &[u8]| bytes.escape_ascii().to_string();
+    until("a scan", async || {
+        let txn = testbed.client.begin().await?.scan(..).limit(1000).await?;
+        let raw = testbed.client.raw().scan(..).limit(1000).await?;
+        let txn = txn.iter().map(|(key, value)| (Key::Txn(text(key)), text(value)));
+        let raw = raw.iter().map(|(key, value)| (Key::Raw(text(key)), text(value)));
+        Ok(txn.chain(raw).collect())
+    })
+    .await
+}
 
-    pub(crate) async fn now(&self) -> u64 {
-        until("a timestamp", async || Ok(self.client.timestamp().await?.get())).await
-    }
-
-    /// Reads all keys. This also resolves all locks.
-    pub(crate) async fn read(&self) -> Pairs {
-        let text = |bytes: &[u8]| bytes.escape_ascii().to_string();
-        until("a scan", async || {
-            let txn = self.client.begin().await?.scan(..).limit(1000).await?;
-            let raw = self.client.raw().scan(..).limit(1000).await?;
-            let txn = txn.iter().map(|(key, value)| (Key::Txn(text(key)), text(value)));
-            let raw = raw.iter().map(|(key, value)| (Key::Raw(text(key)), text(value)));
-            Ok(txn.chain(raw).collect())
-        })
-        .await
-    }
-
-    /// Writes and deletes keys. Returns the timestamp from which on the transactional ones are visible.
-    pub(crate) async fn write(&self, changes: &[(Key, Option<String>)]) -> u64 {
-        until("a write", async || {
-            let raw = self.client.raw();
-            let mut txn = self.client.begin().await?;
-            let start = txn.start();
-            for change in changes.iter().cloned() {
-                match change {
-                    (Key::Txn(key), Some(value)) => txn.put(key, value)?,
-                    (Key::Txn(key), None) => txn.delete(key)?,
-                    (Key::Raw(key), Some(value)) => raw.put(key, value).await?,
-                    (Key::Raw(key), None) => raw.delete(key).await?,
-                }
+/// Writes and deletes keys. Returns the timestamp from which on the transactional ones are visible.
+pub(crate) async fn write_all(testbed: &Testbed, changes: &[(Key, Option<String>)]) -> u64 {
+    until("a write", async || {
+        let raw = testbed.client.raw();
+        let mut txn = testbed.client.begin().await?;
+        let start = txn.start();
+        for change in changes.iter().cloned() {
+            match change {
+                (Key::Txn(key), Some(value)) => txn.put(key, value)?,
+                (Key::Txn(key), None) => txn.delete(key)?,
+                (Key::Raw(key), Some(value)) => raw.put(key, value).await?,
+                (Key::Raw(key), None) => raw.delete(key).await?,
             }
-            let committed = txn.commit().await?;
-            let timestamp = committed.at().unwrap_or(start).get();
-            committed.settled().await;
-            Ok(timestamp)
-        })
-        .await
-    }
+        }
+        let committed = txn.commit().await?;
+        let timestamp = committed.at().unwrap_or(start).get();
+        committed.settled().await;
+        Ok(timestamp)
+    })
+    .await
 }
 
 /// Everything that belongs to a run.
@@ -134,8 +124,8 @@ pub(crate) struct Fixture<'a> {
 
 impl<'a> Fixture<'a> {
     pub(crate) async fn start(seed: u64, history: &'a History) -> Self {
-        let main = Testbed::start(0).await;
-        let spare = Testbed::start(1).await;
+        let main = start_testbed(0, &SCHEDULER).await;
+        let spare = start_testbed(1, &SCHEDULER).await;
         let mut fixture = Fixture {
             rng: Rng::new(seed),
             history,
@@ -180,7 +170,7 @@ impl<'a> Fixture<'a> {
         let value = format!("v{}", self.timestamps.len());
         let change = |key| (key, self.rng.chance(3, 4).then(|| value.clone()));
         let changes: Vec<_> = keys.into_iter().map(change).collect();
-        let timestamp = self.main.write(&changes).await;
+        let timestamp = write_all(&self.main, &changes).await;
         self.history.note(&format!("written at {timestamp}: {changes:?}"));
         self.record(timestamp, changes);
     }
@@ -199,7 +189,7 @@ impl<'a> Fixture<'a> {
     }
 
     pub(crate) async fn compare(&self) {
-        let found = self.main.read().await;
+        let found = read_all(&self.main).await;
         assert_eq!(found, self.model.present(), "the cluster (left) differs from the model");
     }
 

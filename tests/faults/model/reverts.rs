@@ -9,11 +9,12 @@ use std::fmt::Write as _;
 use bytes::Bytes;
 use rpc::Cluster as _;
 use rpc::lease::REVERT_PREFIX;
+use test_support::cluster::testbed::Testbed;
 use tinykv_client::Entry;
 use util::Rng;
 
 use crate::ctl::{Ctl, until};
-use crate::fixture::{Fixture, Testbed};
+use crate::fixture::{Fixture, now, start_testbed};
 use crate::history::History;
 use crate::model::{Key, NAMES};
 
@@ -25,19 +26,17 @@ const WRITES: usize = 6000;
 
 type State = BTreeMap<Bytes, Bytes>;
 
-impl Testbed {
-    /// Returns the name of the service safe point of a revert.
-    async fn revert_in_progress(&self) -> Option<String> {
-        let list = async || Ok(self.client.scheduler().service_safe_points().await?);
-        let names = until("the service safe points", list).await.into_iter().map(|it| it.name);
-        names.into_iter().find(|name| name.starts_with(REVERT_PREFIX))
-    }
+/// Returns the name of the service safe point of a revert.
+async fn revert_in_progress(testbed: &Testbed) -> Option<String> {
+    let list = async || Ok(testbed.client.scheduler().service_safe_points().await?);
+    let names = until("the service safe points", list).await.into_iter().map(|it| it.name);
+    names.into_iter().find(|name| name.starts_with(REVERT_PREFIX))
+}
 
-    /// A complete revert holds GC back for minutes, which is longer than a run.
-    async fn forget_revert(&self) {
-        if let Some(name) = self.revert_in_progress().await {
-            self.client.scheduler().remove_service_safe_point(&name).await.unwrap();
-        }
+/// A complete revert holds GC back for minutes, which is longer than a run.
+async fn forget_revert(testbed: &Testbed) {
+    if let Some(name) = revert_in_progress(testbed).await {
+        testbed.client.scheduler().remove_service_safe_point(&name).await.unwrap();
     }
 }
 
@@ -71,9 +70,9 @@ impl Fixture<'_> {
                 let value = earlier.get(&key).cloned();
                 (key, value)
             });
-            self.record(self.main.now().await, reverted);
+            self.record(now(&self.main).await, reverted);
         }
-        self.main.forget_revert().await;
+        forget_revert(&self.main).await;
         self.compare().await;
     }
 }
@@ -89,12 +88,8 @@ struct Run<'a> {
 }
 
 pub(crate) async fn run(seed: u64, history: &History) {
-    let testbed = Testbed::start_with(3, &[]).await;
-    until("three replicas", async || {
-        let found = testbed.client.scheduler().region(b"").await?.ok_or("no region")?;
-        Ok((found.region.peers.len() == 3).then_some(()).ok_or("there are fewer")?)
-    })
-    .await;
+    let testbed = start_testbed(3, &[]).await;
+    testbed.wait_for_replicas().await;
     let mut run =
         Run { rng: Rng::new(seed), history, testbed, present: State::new(), earlier: Vec::new() };
     for (options, case) in [
@@ -102,7 +97,7 @@ pub(crate) async fn run(seed: u64, history: &History) {
         ("incremental --since full", "revert: to an incremental backup"),
     ] {
         run.write(WRITES).await;
-        run.remember(run.testbed.now().await);
+        run.remember(now(&run.testbed).await);
         run.ctl(&format!("backup {options}")).finish().await.expect("nothing disturbs the backup");
         let name = options.split(' ').next().unwrap();
         run.earlier.push((format!("--to-backup {name}"), run.present.clone(), case));
@@ -177,7 +172,7 @@ impl<'a> Run<'a> {
         let mut command = self.ctl(&line(&target));
 
         let name = until("the plan of the revert", async || {
-            Ok(self.testbed.revert_in_progress().await.ok_or("there is none")?)
+            Ok(revert_in_progress(&self.testbed).await.ok_or("there is none")?)
         })
         .await;
         let seen = name.strip_prefix(REVERT_PREFIX).unwrap();
@@ -218,8 +213,8 @@ impl<'a> Run<'a> {
             self.history.count("revert: undone", undo.is_some());
             self.expect(with_prefix_from(&self.present, &prefix, &before)).await;
         }
-        while self.testbed.revert_in_progress().await.is_some() {
-            self.testbed.forget_revert().await;
+        while revert_in_progress(&self.testbed).await.is_some() {
+            forget_revert(&self.testbed).await;
         }
     }
 

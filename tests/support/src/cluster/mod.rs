@@ -1,5 +1,5 @@
 //! Starts the real binaries for tests: one [`Process`], a [`Cluster`] with its data in a temporary directory, or the
-//! [`Playground`].
+//! [`Playground`]. A [`Testbed`](testbed::Testbed) is a cluster with a client, and a [`Bank`](bank::Bank) is a load that checks itself.
 //!
 //! Only the package `tinykv` may use this module. That package contains the binaries, so Cargo builds them before it
 //! runs a test. A test of another package could find a stale binary, or none.
@@ -13,10 +13,12 @@
 //! The tests number the stores from 0 on. The scheduler gives other ids to the stores; the address of a store connects
 //! both. All functions that start a server wait until it serves.
 
+pub mod bank;
 mod ctl;
 mod machine;
 mod playground;
 mod process;
+pub mod testbed;
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
