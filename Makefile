@@ -200,9 +200,8 @@ $(LOAD) --tls --batched --workload put,get --clients 256
 $(LOAD) --batched --transactions --peer etcd --workload put --keys 2 --clients 32
 $(LOAD) --batched --transactions --peer etcd --workload put,get,pairs,bank,ycsb-f --clients 256 --json $(TARGET_DIR)/bench-txn.json --html $(TARGET_DIR)/bench-txn.html
 endef
-# Each scenario starts clusters of its own. A quick look: SECONDS=2 ROUNDS=1 KILLS=2 ENDURANCE=30.
-benchmark.scenarios = $(call scenarios,$(or $(ONLY),all) --kills $(or $(KILLS),10) --endurance $(or $(ENDURANCE),600) \
-	$(if $(ENDURANCE),--steady $(ENDURANCE) --watch $(ENDURANCE)))
+# Each scenario starts clusters of its own. A quick look: SECONDS=2 ROUNDS=1 KILLS=2 OPTIONS="--watch 5 --rest 30".
+benchmark.scenarios = $(call scenarios,$(or $(ONLY),all) --kills $(or $(KILLS),10))
 benchmark.clients = $(BUILT) && PATH="$(abspath $(TARGET_DIR))/debian/usr/bin:$$PATH" tests/benches/clients/run $(or $(SECONDS),10) $(or $(ROUNDS),3)
 benchmark.micro = $(CARGO) bench --features criterion --bench micro -- $(if $(QUICK),--quick) $(ONLY)
 

@@ -15,23 +15,13 @@ pub(super) enum Scenario {
     ScaleOut,
     /// The failover of a hot key, and the latency of puts, on disks with slow syncs. Needs Linux and `cc`.
     SlowSyncs,
-    /// Memory of a store after a million puts.
-    Memory,
     /// Number of disk syncs for each put.
     Syncs,
     /// Bytes that a store writes for each byte that clients put.
     Bytes,
-    /// Throughput while a store receives a snapshot.
-    Snapshot,
-    /// Many regions, leader crashes, a slow disk, a memory limit, a restore, and the loss of a zone.
+    /// Many regions, leader crashes, a restore, and the loss of a zone.
     Growth,
-    /// Latency at half of the maximum load, compared with etcd.
-    HalfLoad,
-    /// Throughput of `ReadIndex` reads, compared with lease reads.
-    ReadIndex,
-    /// Throughput and memory during ten minutes of puts.
-    Endurance,
-    /// Latency, disk and memory while transactions overwrite and delete keys.
+    /// Latency, disk and memory of a queue, before and after its deleted keys are removed.
     Aging,
     /// Transactions, compared with raw puts; many processes on two keys, compared with one process and with etcd.
     Transactions,
@@ -76,31 +66,10 @@ pub(super) enum Row {
     Beside,
     /// Downtime after a leader crash, beside idle regions and alone.
     Crash,
-    /// Puts into many regions, compared with one.
-    Spread,
-    /// Puts while the syncs of one store take 200 ms. Needs `cc`.
-    SlowDisk,
-    /// Latency of one client's put, compared with etcd.
-    Latency,
-    /// Elections and pauses with more data than memory. Needs permission to create cgroups.
-    Ceiling,
     /// Speed of a restore, compared with a backup.
     Restore,
     /// Regions that stop when one of three zones dies.
     Zones,
-}
-
-/// A part of the scenario `aging`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(super) enum Part {
-    /// Read latency, disk and regions of a queue after an idle period, compared with a new queue.
-    Rest,
-    /// Growth of disk, memory and p99 under steady overwrites.
-    Overwrites,
-    /// Growth of disk, memory and p99 under a steady queue.
-    Queue,
-    /// Throughput with garbage collection, compared with none.
-    Cost,
 }
 
 /// Start clusters, cause events such as the crash of a leader, and compare the measured effects with targets.
@@ -128,7 +97,7 @@ pub(super) struct Arguments {
     #[arg(long, value_name = "SECONDS", default_value = "2", value_parser = seconds)]
     pub(super) warm_up: Duration,
 
-    /// Number of rounds of a comparison, and of snapshots in the scenario `snapshot`.
+    /// Number of rounds of a comparison.
     #[arg(long, value_name = "NUMBER", default_value_t = 3,
           value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(super) rounds: u32,
@@ -179,7 +148,7 @@ pub(super) struct Arguments {
     #[arg(long, value_name = "SECONDS", default_value = "300", value_parser = some_seconds)]
     pub(super) adapt: Duration,
 
-    /// Scenarios `memory`, `aging` and `watches`: number of keys to write. Scenario `bytes`: their maximum.
+    /// Scenarios `aging` and `watches`: number of keys to write. Scenario `bytes`: their maximum.
     #[arg(long, value_name = "NUMBER", default_value_t = 1_000_000,
           value_parser = clap::value_parser!(u64).range(1..=1_000_000_000))]
     pub(super) puts: u64,
@@ -198,22 +167,16 @@ pub(super) struct Arguments {
     )]
     pub(super) value_sizes: Vec<usize>,
 
-    /// Scenario `snapshot`: size of the region, in MiB.
-    #[arg(long, value_name = "MIB", default_value_t = 256,
-          value_parser = clap::value_parser!(u64).range(1..=100_000))]
-    pub(super) region_mib: u64,
-
     /// Scenario `growth`: rows to measure, separated by commas.
     #[arg(
         long,
         value_name = "ROW",
         value_delimiter = ',',
-        default_value = "idle,beside,crash,spread,slow-disk,latency,ceiling,restore,zones"
+        default_value = "idle,beside,crash,restore,zones"
     )]
     pub(super) rows: Vec<Row>,
 
-    /// Scenarios `growth` and `watches`: how long to measure an idle cluster, a slow disk, and the load under the
-    /// ceiling, in seconds.
+    /// Scenarios `growth` and `watches`: how long to measure an idle cluster, in seconds.
     #[arg(long, value_name = "SECONDS", default_value = "60", value_parser = some_seconds)]
     pub(super) watch: Duration,
 
@@ -221,21 +184,6 @@ pub(super) struct Arguments {
     #[arg(long, value_name = "NUMBER", default_value_t = 10_000,
           value_parser = clap::value_parser!(u64).range(1..1_000_000))]
     pub(super) idle_regions: u64,
-
-    /// Scenario `growth`: number of regions over which puts are spread.
-    #[arg(long, value_name = "NUMBER", default_value_t = 1000,
-          value_parser = clap::value_parser!(u64).range(8..1_000_000))]
-    pub(super) busy_regions: u64,
-
-    /// Scenario `growth`: data of each store under the ceiling, in MiB.
-    #[arg(long, value_name = "MIB", default_value_t = 5120,
-          value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
-    pub(super) data_mib: u64,
-
-    /// Scenario `growth`: memory ceiling of each store, in MiB.
-    #[arg(long, value_name = "MIB", default_value_t = 1024,
-          value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
-    pub(super) ceiling_mib: u64,
 
     /// Scenario `growth`: size of the backup, in MiB.
     #[arg(long, value_name = "MIB", default_value_t = 512,
@@ -252,19 +200,6 @@ pub(super) struct Arguments {
           value_parser = clap::value_parser!(u32).range(2..=256))]
     pub(super) processes: u32,
 
-    /// Scenario `endurance`: length of the load, in seconds.
-    #[arg(long, value_name = "SECONDS", default_value = "600", value_parser = some_seconds)]
-    pub(super) endurance: Duration,
-
-    /// Scenario `aging`: parts to run, separated by commas.
-    #[arg(
-        long,
-        value_name = "PART",
-        value_delimiter = ',',
-        default_value = "rest,overwrites,queue,cost"
-    )]
-    pub(super) parts: Vec<Part>,
-
     /// Scenario `aging`: GC life time, GC period, and pause before a merge, in seconds.
     #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = some_seconds)]
     pub(super) period: Duration,
@@ -272,8 +207,4 @@ pub(super) struct Arguments {
     /// Scenario `aging`: length of the idle period after the last write, in seconds.
     #[arg(long, value_name = "SECONDS", default_value = "180", value_parser = seconds)]
     pub(super) rest: Duration,
-
-    /// Scenario `aging`: length of each steady load, in seconds.
-    #[arg(long, value_name = "SECONDS", default_value = "1200", value_parser = some_seconds)]
-    pub(super) steady: Duration,
 }

@@ -5,15 +5,10 @@
 //! | [`sharded`] | many busy regions, uncached gets, a bank beside PostgreSQL, the refill of a store | operations/s, CPU time, MiB/s |
 //! | [`scale_out`] | hot keys on 3 to 9 slow stores, new stores under load, a skewed load that pauses, too many clients | puts/s, p99 |
 //! | [`slow_syncs`] | the failover of a hot key, and a steady load, while syncs take milliseconds | seconds to recover, latency |
-//! | [`memory`] | a million puts | memory of each store |
 //! | [`syncs`] | puts of many clients | synced writes to the disk for each put |
 //! | [`bytes`] | puts of large values | bytes written to the disk for each byte |
-//! | [`snapshot`] | puts, while a store gets its first replica of a large region | puts/s during the snapshot and before it |
-//! | [`half_load`] | puts at half of the maximum rate, compared with etcd | p99 latency |
-//! | [`read_index`] | `ReadIndex` reads, compared with lease reads | gets/s |
-//! | [`endurance`] | puts for ten minutes | puts/s and memory in each minute |
-//! | [`aging`] | a queue, and overwrites | first key, disk, regions, memory, p99, and the cost of garbage collection |
-//! | [`growth`] | many regions, leader crashes, a slow disk, a memory ceiling, a restore, the loss of a zone | cores, puts/s, downtime |
+//! | [`aging`] | a queue, and a pause after it | first key, disk, memory, regions |
+//! | [`growth`] | many regions, leader crashes, a restore, the loss of a zone | cores, puts/s, downtime |
 //! | [`transactions`] | transactions, compared with raw puts; many processes on two keys | throughput, latency and fairness |
 //! | [`watches`] | watches of a few keys and of many regions, compared with etcd | latency, transactions/s, cores |
 //!
@@ -25,22 +20,15 @@
 mod aging;
 mod arguments;
 mod bytes;
-mod churn;
 mod cluster;
-mod comparison;
 mod context;
 mod counters;
-mod endurance;
 mod growth;
-mod half_load;
-mod memory;
 mod progress;
-mod read_index;
 mod report;
 mod scale_out;
 mod sharded;
 mod slow_syncs;
-mod snapshot;
 mod syncs;
 mod transactions;
 mod watches;
@@ -117,13 +105,8 @@ async fn run_one(scenario: Scenario, context: &Context<'_>) -> Result<Report> {
         Scenario::Sharded => Box::pin(sharded::run(context)).await,
         Scenario::ScaleOut => Box::pin(scale_out::run(context)).await,
         Scenario::SlowSyncs => Box::pin(slow_syncs::run(context)).await,
-        Scenario::Memory => memory::run(context).await,
         Scenario::Syncs => syncs::run(context).await,
         Scenario::Bytes => Box::pin(bytes::run(context)).await,
-        Scenario::Snapshot => snapshot::run(context).await,
-        Scenario::HalfLoad => half_load::run(context).await,
-        Scenario::ReadIndex => read_index::run(context).await,
-        Scenario::Endurance => endurance::run(context).await,
         Scenario::Aging => Box::pin(aging::run(context)).await,
         Scenario::Transactions => Box::pin(transactions::run(context)).await,
         Scenario::Watches => Box::pin(watches::run(context)).await,
@@ -139,8 +122,8 @@ mod tests {
     #[test]
     fn all_stands_for_every_other_scenario() {
         assert_eq!(
-            selected(&[Scenario::Syncs, Scenario::Memory]),
-            [Scenario::Syncs, Scenario::Memory]
+            selected(&[Scenario::Syncs, Scenario::Bytes]),
+            [Scenario::Syncs, Scenario::Bytes]
         );
         let all = selected(&[Scenario::All]);
         assert_eq!(all.len(), Scenario::value_variants().len() - 1);

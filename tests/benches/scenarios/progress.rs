@@ -1,4 +1,4 @@
-//! Counts the responses that the clients of a load get, and measures the longest time without a response.
+//! Measures the longest time in which no client of a load gets a response.
 //!
 //! ```text
 //!   responses to all clients   | ||| || |                     || |||| |
@@ -15,7 +15,7 @@ use util::clock::{Clock, Instant};
 use bench::system::{Done, Failure, Perform};
 use bench::workload::Operation;
 
-/// Records the responses to clients from now on. Clones share their counts.
+/// Records the responses to clients from now on. Clones share the record.
 #[derive(Clone)]
 pub(super) struct Progress {
     clock: Arc<dyn Clock>,
@@ -30,15 +30,10 @@ impl Progress {
         Progress { clock: Arc::clone(clock), responses: Arc::new(Mutex::new(responses)) }
     }
 
-    /// Wraps clients, so that their responses are counted.
+    /// Wraps clients, so that their responses are recorded.
     pub(super) fn over<S>(&self, clients: Vec<S>) -> Vec<Recorded<S>> {
         let recorded = |session| Recorded { session, progress: self.clone() };
         clients.into_iter().map(recorded).collect()
-    }
-
-    /// Returns the number of responses so far.
-    pub(super) fn count(&self) -> u64 {
-        self.lock().count
     }
 
     /// Returns the longest time without a response. The record must have ended.
@@ -51,7 +46,7 @@ impl Progress {
     }
 }
 
-/// A client whose responses are counted.
+/// A client whose responses are recorded.
 pub(super) struct Recorded<S> {
     session: S,
     progress: Progress,
@@ -68,10 +63,9 @@ impl<S: Perform> Perform for Recorded<S> {
     }
 }
 
-/// The number of responses, and the longest gap between two of them.
+/// The longest gap between two responses.
 #[derive(Clone, Debug)]
 struct Responses {
-    count: u64,
     last: Instant,
     longest: Duration,
     end: Instant,
@@ -79,23 +73,18 @@ struct Responses {
 
 impl Responses {
     fn between(begin: Instant, end: Instant) -> Self {
-        Responses { count: 0, last: begin, longest: Duration::ZERO, end }
-    }
-
-    fn record(&mut self, now: Instant) {
-        self.count += 1;
-        self.extend_to(now);
+        Responses { last: begin, longest: Duration::ZERO, end }
     }
 
     /// Responses after the end are late ones, and close no gap.
-    fn extend_to(&mut self, now: Instant) {
+    fn record(&mut self, now: Instant) {
         let now = now.min(self.end);
         self.longest = self.longest.max(now.since(self.last));
         self.last = self.last.max(now);
     }
 
     fn longest_gap(&mut self) -> Duration {
-        self.extend_to(self.end);
+        self.record(self.end);
         self.longest
     }
 }
@@ -122,7 +111,6 @@ mod tests {
                 responses.record(at(*time));
             }
             assert_eq!(responses.longest_gap(), Duration::from_millis(expected), "{times:?}");
-            assert_eq!(responses.count, times.len() as u64);
         }
     }
 }

@@ -32,10 +32,10 @@ async fn sharded_compares_gets_with_a_baseline() {
 }
 
 #[tokio::test]
-async fn aging_runs_only_the_selected_part() {
-    let text = report_of("aging --parts=rest --puts=1000 --rest=0").await;
+async fn aging_measures_a_queue() {
+    let text = report_of("aging --rounds=1 --puts=1000 --rest=0").await;
     assert!(text.contains("| queue at rest: regions | 1.00 | at most 2 | reached |"), "{text}");
-    assert!(text.contains("| queue, after 1000 keys |") && !text.contains("top rate"), "{text}");
+    assert!(text.contains("| queue, after 1000 keys |"), "{text}");
 }
 
 #[tokio::test]

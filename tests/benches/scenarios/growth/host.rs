@@ -1,11 +1,9 @@
-//! Slow disks, and limits on memory and CPU time. Each wraps the command line of a store, so the store needs no setting for it.
+//! Limits on CPU time. A limit wraps the command line of a store, so the store needs no setting for it.
 
 use std::io::{Error, Result};
 use std::path::PathBuf;
 use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
-
-use tempfile::TempDir;
 
 use bench::cluster::Wrapper;
 
@@ -21,32 +19,6 @@ pub(crate) fn execute(command: &mut Command) -> Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// A disk whose syncs can be made to take 200 ms.
-pub(super) struct Disk(TempDir);
-
-impl Disk {
-    pub(super) fn new() -> Result<Self> {
-        let home = TempDir::new()?;
-        std::fs::write(home.path().join("sync.c"), include_str!("slow_sync.c"))?;
-        let arguments = ["-shared", "-fPIC", "-o", "sync.so", "sync.c"];
-        execute(Command::new("cc").args(arguments).current_dir(home.path()))?;
-        Ok(Disk(home))
-    }
-
-    pub(super) fn wrapper(&self) -> Wrapper {
-        let home = self.0.path().display();
-        vec![format!("LD_PRELOAD={home}/sync.so"), format!("SLOW_SYNC={home}/slow")]
-    }
-
-    /// Fails unless the process has loaded the library.
-    pub(super) fn slow_down(&self, process: u32) -> Result<()> {
-        if !std::fs::read_to_string(format!("/proc/{process}/maps"))?.contains("/sync.so") {
-            return Err(Error::other("cannot delay the syncs; use a dynamically linked store"));
-        }
-        std::fs::write(self.0.path().join("slow"), "")
-    }
-}
-
 /// The period of a CPU quota. It is short, so that the store is like a slow machine, and not like one that often stops.
 const QUOTA_PERIOD_US: u32 = 10_000;
 
@@ -54,29 +26,20 @@ const QUOTA_PERIOD_US: u32 = 10_000;
 pub(crate) struct Cgroup(PathBuf);
 
 impl Cgroup {
-    /// Returns a cgroup that limits memory, including the page cache.
-    pub(super) fn with_memory(mib: u64) -> Result<Self> {
-        let cgroup = Cgroup::new("memory")?;
-        let is_version_2 = cgroup.0.join("memory.max").exists();
-        let file = if is_version_2 { "memory.max" } else { "memory.limit_in_bytes" };
-        std::fs::write(cgroup.0.join(file), (mib << 20).to_string())?;
-        Ok(cgroup)
-    }
-
     /// Returns a cgroup that may use this many thousandths of a core.
     pub(crate) fn with_cpu(millicores: u32) -> Result<Self> {
-        let cgroup = Cgroup::new("cpu")?;
+        let cgroup = Cgroup::new()?;
         cgroup.set_cpu(millicores)?;
         Ok(cgroup)
     }
 
-    fn new(controller: &str) -> Result<Self> {
+    fn new() -> Result<Self> {
         static COUNT: AtomicUsize = AtomicUsize::new(0);
         let own = std::fs::read_to_string("/proc/self/cgroup")?;
         let in_version_1 = own.lines().find_map(|line| {
             let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
-            let is_wanted = controllers.split(',').any(|it| it == controller);
-            is_wanted.then(|| format!("/sys/fs/cgroup/{controller}{group}"))
+            let is_wanted = controllers.split(',').any(|it| it == "cpu");
+            is_wanted.then(|| format!("/sys/fs/cgroup/cpu{group}"))
         });
         // In version 2, a cgroup that has processes cannot limit its children, unless it is the root.
         let parent = in_version_1.unwrap_or_else(|| "/sys/fs/cgroup".to_owned());

@@ -12,23 +12,20 @@ use std::time::Duration;
 
 use bench::cluster::{FAST_HEARTBEATS, Settings, Wrapper};
 use bench::drive::{self, Shape};
-use bench::fill::fill;
 use bench::keys::{Values, key};
 use bench::number::{float, spread};
 use bench::output;
-use bench::process::StartError;
 use bench::wait::INTERVAL;
 use bench::workload::{Generator, Workload};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use util::Rng;
 
-use self::host::{Cgroup, Disk, execute};
-use self::regions::{divide, idle_start, place_leaders, split, starts, terms};
+use self::host::execute;
+use self::regions::{divide, idle_start, place_leaders, split, starts};
 use super::arguments::{Arguments, Row};
 use super::cluster::Cluster;
-use super::comparison::{compare, median};
-use super::context::{Context, Result, ScenarioError};
+use super::context::{Context, Result};
 use super::progress::Progress;
 use super::report::Target::{AtLeast, AtMost};
 use super::report::{Report, Table, Target, shown};
@@ -47,9 +44,6 @@ const ACTIVE: u64 = 8;
 /// The least time under load after a crash. A longer downtime counts as this time, which is above the targets.
 const AFTER_CRASH: Duration = Duration::from_secs(6);
 
-/// The size of the values under the memory ceiling.
-const LARGE_VALUE: usize = 4096;
-
 const SECOND: Duration = Duration::from_secs(1);
 
 pub(super) async fn run(context: &Context<'_>) -> Result<Report> {
@@ -63,10 +57,6 @@ pub(super) async fn run(context: &Context<'_>) -> Result<Report> {
     for row in rows {
         let measured = match row {
             Row::Idle | Row::Beside | Row::Crash => Box::pin(scenario.idle_regions()).await,
-            Row::Spread => Box::pin(scenario.spread_puts()).await,
-            Row::SlowDisk => Box::pin(scenario.slow_disk()).await,
-            Row::Latency => Box::pin(scenario.latency()).await,
-            Row::Ceiling => Box::pin(scenario.ceiling()).await,
             Row::Restore => Box::pin(scenario.restore()).await,
             Row::Zones => Box::pin(scenario.zones()).await,
         };
@@ -165,105 +155,6 @@ impl Growth<'_> {
         let longest = spread(gaps.iter().copied()).max;
         self.figure(&format!("longest downtime, {name}, s"), longest, AtMost(5.0));
         Ok(self.add(&format!("downtime after a leader crash, {name}, s"), &gaps))
-    }
-
-    async fn spread_puts(&mut self) -> Result<()> {
-        let cluster = self.start(USUAL, vec![Vec::new(); 3]).await?;
-        let one = self.puts(&cluster, "into one region").await?;
-        for (count, least) in [(ACTIVE, 0.8), (self.arguments.busy_regions, 0.5)] {
-            let starts = starts(self.arguments.keys, count);
-            divide(self.context, &cluster, &starts).await?;
-            let name = format!("over {} regions", starts.len());
-            let ratio = self.puts(&cluster, &name).await? / one;
-            self.figure(&format!("puts {name} / into one"), ratio, AtLeast(least));
-        }
-        Ok(())
-    }
-
-    async fn slow_disk(&mut self) -> Result<()> {
-        let context = self.context;
-        let arguments = self.arguments;
-        let disk = Disk::new()?;
-        let cluster = self.start(USUAL, vec![disk.wrapper(), Vec::new(), Vec::new()]).await?;
-        let active = starts(arguments.keys, ACTIVE);
-        divide(context, &cluster, &active).await?;
-        let before = self.puts(&cluster, "before the slow syncs").await?;
-        place_leaders(context, &cluster, &active).await?;
-        disk.slow_down(cluster.stores[0].server.process.as_ref().expect("the store runs").id())?;
-        let first = self.rate(&cluster, Duration::ZERO, arguments.watch).await?;
-        self.add(&format!("puts/s in the first {:?} of slow syncs", arguments.watch), &[first]);
-        let name = format!("after {:?} of slow syncs", arguments.watch);
-        let ratio = self.puts(&cluster, &name).await? / before;
-        self.figure(&format!("puts {name} / before"), ratio, AtLeast(0.7));
-        Ok(())
-    }
-
-    async fn latency(&mut self) -> Result<()> {
-        let etcd = match self.context.start_etcd().await {
-            Err(ScenarioError::Start(missing @ StartError::Missing(..))) => {
-                self.note(&format!("latency skipped: {missing}"));
-                return Ok(());
-            }
-            started => started?,
-        };
-        let cluster = self.start(QUICK, vec![Vec::new(); 3]).await?;
-        let arguments = Arguments { clients: 1, ..self.arguments.clone() };
-        let context = Context { arguments: &arguments, clock: Arc::clone(&self.context.clock) };
-        let systems = [("tinykv", cluster.address.as_str()), ("etcd", etcd.address.as_str())];
-        let results = compare(&context, &systems, Workload::Put, None).await?;
-        let [ours, theirs] = systems.map(|(name, _)| {
-            let p50 = median(&results, name, |run| run.measured.latency.p50_us);
-            self.add(&format!("p50 of one client's put, {name}, ms"), &[p50 / 1e3])
-        });
-        self.figure("p50 of one client's put / etcd's", ours / theirs, AtMost(0.85));
-        Ok(())
-    }
-
-    async fn ceiling(&mut self) -> Result<()> {
-        let context = self.context;
-        let arguments = self.arguments;
-        let ceilings = (0..3).map(|_| Cgroup::with_memory(arguments.ceiling_mib));
-        let ceilings = match ceilings.collect::<std::io::Result<Vec<_>>>() {
-            Ok(ceilings) => ceilings,
-            Err(error) => {
-                self.note(&format!("ceiling skipped: cannot make a cgroup: {error}; run as root"));
-                return Ok(());
-            }
-        };
-        // A leader that the scheduler moves would count as an election.
-        let settings =
-            Settings { scheduler: &[NO_MERGES, "schedule.leader-schedule-limit=0"], ..QUICK };
-        let cluster = self.start(settings, ceilings.iter().map(Cgroup::wrapper).collect()).await?;
-        let keys = (arguments.data_mib << 20) / LARGE_VALUE as u64;
-        let starts = starts(keys, arguments.data_mib.div_ceil(256));
-        divide(context, &cluster, &starts).await?;
-        let empty = terms(&cluster, &starts).await?;
-        let system = cluster.system(LARGE_VALUE, true).await?;
-        fill(&system, keys, 1).await?;
-        let full = terms(&cluster, &starts).await?;
-        let name =
-            format!("{} MiB under a ceiling of {} MiB", arguments.data_mib, arguments.ceiling_mib);
-        self.add(&format!("{name}: elections while filling"), &[float(full) - float(empty)]);
-        let mut clients = Vec::new();
-        for _ in 0..arguments.clients {
-            clients.push(system.session().await?);
-        }
-        let generator = Arc::new(Generator::new(Workload::Mixed, None, keys, 1));
-        let shape = Shape { rate: None, warm_up: Duration::ZERO, length: arguments.watch, seed: 1 };
-        let mixed =
-            drive::run(clients, generator, &shape, Arc::clone(&context.clock), "mixed").await?;
-        let rate = float(mixed.counts.done) / arguments.watch.as_secs_f64();
-        self.add(&format!("{name}: gets and puts/s"), &[rate]);
-        self.add(&format!("{name}: p99, ms"), &[mixed.latency.p99_us / 1e3]);
-        self.memory(&cluster, "under the ceiling")?;
-        for (what, figure, most) in [
-            ("elections", float(terms(&cluster, &starts).await?) - float(full), 0.0),
-            ("failed requests", float(mixed.counts.failed + mixed.counts.unknown), 0.0),
-            ("slowest request, s", mixed.latency.max_us / 1e6, 1.0),
-        ] {
-            self.figure(&format!("{name}: {what}"), figure, AtMost(most));
-        }
-        Ok(())
     }
 
     async fn restore(&mut self) -> Result<()> {

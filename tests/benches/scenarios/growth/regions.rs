@@ -6,7 +6,6 @@ use std::time::Duration;
 use bench::keys::key;
 use bench::wait::INTERVAL;
 use bytes::Bytes;
-use proto::{RegionId, StoreId};
 use rpc::Cluster as _;
 use tinykv_client::Client;
 use tokio::task::JoinSet;
@@ -98,19 +97,4 @@ pub(super) async fn place_leaders(
         context.wait_for(INTERVAL, "a leader to move", place).await?;
     }
     Ok(())
-}
-
-/// Returns the sum of the terms of the regions of these keys. Each election raises it.
-pub(super) async fn terms(cluster: &Cluster<'_>, keys: &[Bytes]) -> Result<u64> {
-    let mut sum = 0;
-    for key in keys {
-        let (leader, region) = cluster.leader(key).await?;
-        sum += cluster
-            .client
-            .admin()
-            .region_state(StoreId::new(leader), RegionId::new(region.id))
-            .await?
-            .term;
-    }
-    Ok(sum)
 }
