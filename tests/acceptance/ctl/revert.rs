@@ -126,7 +126,7 @@ async fn missing_history_is_not_taken_for_an_empty_prefix() {
     cluster.ctl("backup monday").success();
     let yesterday = Timestamp::from_physical_ms(before.physical_ms() - 86_400_000);
     let too_early = format!("revert --prefix users/ --to {yesterday} --yes");
-    assert_fails(&cluster.ctl(&too_early), &["had no keys at all"]);
+    assert_fails(&cluster.ctl(&too_early), &["had no transactional keys at all"]);
     // A range delete of other keys in the same region is no obstacle.
     cluster.ctl("delete-range --prefix orders/ --yes").success();
     cluster.ctl(&format!("revert --prefix users/ --to {before}")).success();
@@ -151,6 +151,21 @@ async fn missing_history_is_not_taken_for_an_empty_prefix() {
     fs::write(&file, intact).unwrap();
     cluster.ctl(from_backup).success();
     assert_eq!(cluster.ctl("scan --keys-only").success(), "key\nusers/bob\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_empty_prefix_is_believed_only_if_other_keys_can_be_seen() {
+    let (cluster, client) = start().await;
+    let before = client.timestamp().await.unwrap();
+    let yesterday = Timestamp::from_physical_ms(before.physical_ms() - 86_400_000);
+    client.put("orders/1", "new").await.unwrap();
+    // The only earlier key is behind two regions without one.
+    cluster.ctl("split b").success();
+    cluster.ctl("split p").success();
+    let revert = |to: Timestamp| format!("revert --prefix orders/ --to {to} --yes");
+    assert_fails(&cluster.ctl(&revert(yesterday)), &["had no transactional keys at all"]);
+    cluster.ctl(&revert(before)).success();
+    assert!(client.get("orders/1").await.unwrap().is_none());
 }
 
 #[tokio::test(flavor = "multi_thread")]

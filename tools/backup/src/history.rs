@@ -10,7 +10,9 @@ use rpc::keys::{encode, encode_end};
 use tinykv_client::{Client, KeyRange, Timestamp};
 use util::clock::{Clock as _, SystemClock};
 
-use crate::{Error, Result};
+use crate::cluster::Source;
+use crate::pages::Pages;
+use crate::{Error, Kind, Result};
 
 /// The beginning of the year 2020, in milliseconds since the Unix epoch. No cluster has older data.
 const YEAR_2020_MS: u64 = 1_577_836_800_000;
@@ -37,12 +39,23 @@ impl History {
     /// looks empty at all timestamps of its predecessor.
     pub(crate) async fn check_choice(&self, keys: &KeyRange) -> Result<()> {
         self.check(keys).await?;
-        // An error, such as a lock, says nothing against the time. If it matters, the scan of the keys meets it again.
-        let first = self.client.snapshot(self.since).scan(..).keys_only().limit(1).await;
-        if first.is_ok_and(|pairs| pairs.is_empty()) {
-            return Err(self.lost("this cluster had no keys at all yet, as before a restore"));
+        // The keys themselves come first, so that the rest of the cluster usually need not be readable.
+        if self.had_any_key(keys).await? || self.had_any_key(&KeyRange::from(..)).await? {
+            return Ok(());
         }
-        Ok(())
+        Err(self.lost("this cluster had no transactional keys at all, as before a restore"))
+    }
+
+    /// Reads page by page, because a single scan that skips all keys of a restored cluster would time out.
+    async fn had_any_key(&self, keys: &KeyRange) -> Result<bool> {
+        let source = Source::new(&self.client, Kind::Transactional, self.since);
+        let mut pages = Pages::new(source, (keys.start.clone(), keys.end.clone()), 1);
+        while let Some(page) = pages.next().await? {
+            if !page.pairs.is_empty() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Fails if a range delete or a recovery may have removed versions of these keys.

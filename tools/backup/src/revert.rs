@@ -213,6 +213,8 @@ impl Revert {
 
     /// Returns what the revert would do. This reads all that it needs of a backup, and so finds a corrupt file.
     pub async fn preview(&self, progress: Progress<'_>) -> Result<Difference> {
+        // A lock may delay the first chunk for minutes.
+        progress(Report::Status("comparing the keys".to_owned()));
         // Half of a restore is no state to return to, and the rest of a running one would overwrite the revert.
         marker::check_none_at(&self.client, self.history.since).await?;
         marker::check_absent(&self.client).await?;
