@@ -227,12 +227,10 @@ impl Raw {
         Scan::new(self.clone(), range.into(), PAGE)
     }
 
-    /// Reads the next page of a scan.
+    /// Reads the next response of a scan that has more to read.
     async fn read_page(&self, scan: &mut Position) -> Result<Pairs> {
         let read = async |operation: &mut Operation| {
-            let mut found = Vec::new();
-            // A region may have no key in the range, but an empty page would end the scan.
-            while found.is_empty() && scan.has_more() {
+            loop {
                 let limit = scan.page;
                 let route = if scan.is_reverse {
                     self.requests.locate_before(operation, &scan.end).await?
@@ -259,9 +257,8 @@ impl Raw {
                 let is_full = pairs.len() >= limit as usize || fills_page(&pairs);
                 let exit = scan.exit(&route.region);
                 scan.advance(pairs.last().map(|pair| &pair.key), is_full, exit);
-                found.extend(pairs.into_iter().map(Entry::of_pair));
+                return Ok(pairs.into_iter().map(Entry::of_pair).collect());
             }
-            Ok(found)
         };
         self.requests.run("scan", read).await
     }

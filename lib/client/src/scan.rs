@@ -50,7 +50,7 @@ pub(crate) type Pairs = Vec<Entry>;
 
 /// What a scan reads.
 pub(crate) trait Source: Send + Sync {
-    /// Reads until it has found pairs, at most a page of them, or the range has ended.
+    /// Reads at most a page of pairs, and advances a position that has more to read. A region may have no pair for it.
     fn read<'a>(&'a self, position: &'a mut Position) -> BoxFuture<'a, Result<Pairs>>;
 }
 
@@ -76,7 +76,7 @@ pub(crate) trait Source: Send + Sync {
 /// # });
 /// ```
 ///
-/// It reads one page after the other, and each page has its own timeout.
+/// It reads one page after the other, and each page has its own timeout. So has each region in which it finds nothing.
 #[must_use = "a scan reads nothing until it is awaited"]
 pub struct Scan<'a, T = (Bytes, Bytes)> {
     source: Box<dyn Source + 'a>,
@@ -153,11 +153,15 @@ impl<'a, T: From<Entry> + Send + 'a> Scan<'a, T> {
     /// Returns the next page, which is empty after the last one.
     async fn next_pairs(&mut self) -> Result<Vec<T>> {
         let left = self.limit.map_or(u32::MAX, |limit| u32::try_from(limit).unwrap_or(u32::MAX));
-        if left == 0 || !self.position.has_more() {
+        if left == 0 {
             return Ok(Vec::new());
         }
         self.position.page = self.position.page.min(left);
-        let mut pairs = self.source.read(&mut self.position).await?;
+        let mut pairs = Vec::new();
+        // Under one timeout, a scan could never get past many regions whose keys are all deleted, or newer than its snapshot.
+        while pairs.is_empty() && self.position.has_more() {
+            pairs = self.source.read(&mut self.position).await?;
+        }
         if self.position.keys_only {
             // Locked keys and a transaction's own writes come with their values.
             for entry in &mut pairs {

@@ -110,11 +110,10 @@ impl<E: Environment> Snapshot<E> {
         Scan::new(self.clone(), range.into(), PAGE)
     }
 
-    /// Reads the next page of a scan.
+    /// Reads the next response of a scan that has more to read.
     pub(crate) async fn read_page(&self, scan: &mut Position) -> Result<Pairs> {
         let read = async |operation: &mut Operation| {
-            let mut found = Vec::new();
-            while found.is_empty() && scan.has_more() {
+            loop {
                 let limit = scan.page;
                 let route = self.locate_page(operation, scan).await?;
                 let (mut start_key, end_key) = scan.request_keys();
@@ -145,9 +144,8 @@ impl<E: Environment> Snapshot<E> {
                 let is_full = response.pairs.len() >= limit as usize || fills_page(&response.pairs);
                 let exit = first_key(scan.exit(&route.region));
                 scan.advance(response.pairs.last().map(key_of), is_full, &exit);
-                found.extend(self.values_of(operation, response.pairs, scan.versions).await?);
+                return self.values_of(operation, response.pairs, scan.versions).await;
             }
-            Ok(found)
         };
         self.requests.run("scan", read).await
     }

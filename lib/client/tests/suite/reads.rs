@@ -8,7 +8,7 @@ use rpc::keys::encode;
 use tinykv_client::Direction::Reverse;
 use tinykv_client::{Client, Options};
 
-use crate::mock_cluster::MockCluster;
+use crate::mock_cluster::{MockCluster, few_attempts};
 use crate::txn::write;
 
 const KEYS: [&str; 8] = ["a", "b", "c", "m", "m\0", "user0000", "user000015", "z"];
@@ -106,4 +106,23 @@ async fn a_batch_get_returns_what_single_gets_would() {
     assert_eq!(txn.batch_get(asked).await.unwrap(), expected);
     write(&client, &[("missing", "1")]).await;
     assert!(txn.commit().await.is_err(), "the transaction has read that the key is missing");
+}
+
+#[tokio::test]
+async fn regions_without_keys_do_not_use_up_the_attempts_of_a_scan() {
+    let cluster = MockCluster::start(2).await;
+    let boundaries: Vec<_> = (b'b'..b'z').map(|first| encode(&[first])).collect();
+    for boundary in &boundaries {
+        cluster.split(boundary.clone());
+    }
+    let client = cluster.client_with(few_attempts()).await;
+    client.raw().put("z", "raw").await.unwrap();
+    let snapshot = client.snapshot(write(&client, &[("z", "z")]).await);
+    let move_leaders = |store| boundaries.iter().for_each(|key| cluster.lead(key, store));
+    // The first scan fills the cache. In the others, each region costs an attempt.
+    assert_eq!(keys(snapshot.scan(..).await.unwrap()), ["z"]);
+    move_leaders(2);
+    assert_eq!(keys(snapshot.scan(..).await.unwrap()), ["z"]);
+    move_leaders(1);
+    assert_eq!(keys(client.raw().scan(..).await.unwrap()), ["z"]);
 }
