@@ -95,7 +95,10 @@ pub(crate) async fn check_none_at(client: &Client, at: Timestamp) -> Result<()> 
     if found.as_deref().is_none_or(is_unwritten) || !has_keys_at(client, at).await? {
         return Ok(());
     }
-    Err(unfinished())
+    check_absent(client).await?;
+    let what =
+        format!("the cluster had only a part of its data at {at}, because a restore was running");
+    Err(Error::rejected(what, "choose a later time"))
 }
 
 fn unfinished() -> Error {

@@ -195,9 +195,9 @@ impl Revert {
             .is_some_and(|it| it.manifest.cluster != self.client.scheduler().cluster_id())
     }
 
-    /// Returns the timestamp of the earlier state.
-    pub fn earlier_at(&self) -> Timestamp {
-        self.links.last().map_or(self.history.since, |it| Timestamp::new(it.manifest.timestamp))
+    /// Returns the oldest timestamp at which the revert reads the cluster.
+    pub fn since(&self) -> Timestamp {
+        self.history.since
     }
 
     async fn hold(&mut self, period: Duration) -> Result<()> {

@@ -58,15 +58,16 @@ pub(crate) async fn run(
     let resumed = session.optional_timestamp(args.resume).await?;
     let mut revert = backup::Revert::plan(&session.client, &prefix, &earlier, resumed).await?;
     let seen = revert.seen();
-    let give_up = session.command_line(&["safe-point", "release", &revert.service_safe_point()]);
+    let release = session.command_line(&["safe-point", "release", &revert.service_safe_point()]);
+    let give_up = Report::Warning(format!(
+        "GC stays held back for twelve hours. To give this revert up, run:\n  {release}"
+    ));
     match preview(session, args, &mut revert, progress).await {
         // A resumed revert runs even without writes, to end its hold on GC.
         Ok(difference) if difference.writes() > 0 || resumed.is_some() => {}
         previewed => {
             if resumed.is_some() {
-                progress(Report::Warning(format!(
-                    "GC stays held back for twelve hours. To give the revert up, run:\n  {give_up}"
-                )));
+                progress(give_up);
             }
             revert.cancel().await;
             return Ok(summary(session.form, previewed?, seen));
@@ -90,6 +91,7 @@ pub(crate) async fn run(
         time_of_day(session, seen).await?
     )));
     let done = revert.run(progress).await.map_err(|error| {
+        progress(give_up);
         let error = CtlError::from(error);
         CtlError { what: format!("the revert is incomplete: {}", error.what), ..error }
     })?;
@@ -104,8 +106,12 @@ async fn preview(
     progress: Progress<'_>,
 ) -> Result<Difference> {
     let difference = revert.preview(progress).await?;
-    let mut text =
-        describe(session.form, &difference, &time_of_day(session, revert.earlier_at()).await?);
+    let state = match &args.to_backup {
+        // Its timestamp may be of another cluster, or from before a rebuild, and then says nothing certain about its time of day.
+        Some(dir) => format!("the backup {}", dir.display()),
+        None => time_of_day(session, revert.since()).await?,
+    };
+    let mut text = describe(session.form, &difference, &state);
     if revert.is_from_other_cluster() {
         progress(Report::Warning("This is a backup of another cluster.".to_owned()));
     }
@@ -127,9 +133,9 @@ async fn time_of_day(session: &Session, timestamp: Timestamp) -> Result<String> 
     Ok(moment::time_of_day(timestamp, moment::lead(session.client.timestamp().await?)))
 }
 
-fn describe(form: Form, difference: &Difference, time: &str) -> String {
+fn describe(form: Form, difference: &Difference, state: &str) -> String {
     let Difference { changed, deleted, brought_back, skipped } = difference;
-    let mut text = format!("To return to the state of {time}, the revert would");
+    let mut text = format!("To return to the state of {state}, the revert would");
     let mut add_line = |verb: &str, Count { keys, first }: &Count| {
         let examples: Vec<_> = first.iter().take(EXAMPLES).map(|key| form.write(key)).collect();
         let more = if first.len() > EXAMPLES { ", ..." } else { "" };
