@@ -159,6 +159,17 @@ fn every_command_exists() {
     assert_none(pages.flat_map(|file| check_commands(&file, &makefile)));
 }
 
+/// The suite `docs` compiles and runs the program of the client's page.
+#[test]
+fn the_program_of_the_readme_is_that_of_the_client_page() {
+    let first_program = |path| {
+        let text = read(path).expect("the file exists");
+        let (_, rest) = text.split_once("```rust\n").expect("it has a program");
+        rest.split("```").next().map(str::to_owned)
+    };
+    assert_eq!(first_program("README.md"), first_program("docs/use/client.md"));
+}
+
 /// The book omits a page that is not in its table of contents.
 #[test]
 fn every_document_is_listed() {

@@ -1,4 +1,4 @@
-"""A writer with TiKV's Python client, or over HTTP as in the README. main.py describes its input and output."""
+"""A writer with TiKV's Python client, or over HTTP as in examples/python. main.py describes its input and output."""
 
 import json
 import os
