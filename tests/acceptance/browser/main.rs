@@ -20,7 +20,7 @@ const NEW_LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns the store that leads the first region, as the page shows it.
 fn leader(browser: &Browser) -> Option<String> {
-    let script = "const link = document.querySelector('td a[href=\"/regions/2\"]');
+    let script = "const link = document.querySelector('td a[href=\"/regions/4\"]');
         return link && link.closest('tr').cells[3].textContent";
     browser.run(script).as_str()?.strip_prefix("store ").map(str::to_owned)
 }
@@ -123,7 +123,7 @@ async fn a_region_with_writes_is_hot() {
     .await;
     assert!(text.starts_with("the first key to the last key "), "{text}");
     let shown = "return document.querySelector('.heat-map [class^=heat-][d^=M]') !== null
-        && document.querySelector('td a[href=\"/regions/2\"]') !== null";
+        && document.querySelector('td a[href=\"/regions/4\"]') !== null";
     assert_eq!(browser.run(shown).as_bool(), Some(true), "the map and the table show the region");
 }
 
@@ -151,7 +151,7 @@ async fn write_key(browser: &Browser, key: &str) {
 async fn a_student_pauses_a_region_and_steps_through_a_write() {
     let playground = Playground::start(&[]);
     let browser = Browser::start();
-    browser.open(&format!("{}/regions/2", playground.console));
+    browser.open(&format!("{}/regions/4", playground.console));
     eventually("the first moment", async || (!changes(&browser).is_empty()).then_some(())).await;
     write_key(&browser, "a").await;
     write_key(&browser, "b").await;
@@ -180,7 +180,7 @@ async fn a_student_pauses_a_region_and_steps_through_a_write() {
 async fn buttons_run_a_load_and_split_a_region() {
     let playground = Playground::start(&[]);
     let browser = Browser::start();
-    browser.open(&format!("{}/regions/2", playground.console));
+    browser.open(&format!("{}/regions/4", playground.console));
     text(&browser, "leads in term").await;
     press_any(&browser, "Split in the middle");
     text(&browser, "Region 4 has fewer than two keys, and cannot be split; write some keys first.")
@@ -205,7 +205,7 @@ async fn all_pages_fit_phones_laptops_and_large_screens() {
     let browser = Browser::start();
     for width in [360, 768, 1280, 2560] {
         browser.resize(width, 1000);
-        for page in ["", "/heat", "/data", "/regions/2"] {
+        for page in ["", "/heat", "/data", "/regions/4"] {
             browser.open(&format!("{}{page}", playground.console));
             eventually("a page with data", async || {
                 browser
@@ -235,7 +235,7 @@ async fn a_student_cuts_off_a_leader_adds_a_store_and_moves_a_replica() {
     text(&browser, &format!("Store {old} is cut off.")).await;
     let new =
         eventually("another leader", async || leader(&browser).filter(|new| *new != old)).await;
-    browser.open(&format!("{}/regions/2", playground.console));
+    browser.open(&format!("{}/regions/4", playground.console));
     // The old leader does not know that there is another one, until its lease has ended.
     let role = "const row = [...document.querySelectorAll('tr')].find((row) => row.cells[0].textContent === arguments[0]);
         return row && row.cells[1].textContent";
@@ -252,7 +252,7 @@ async fn a_student_cuts_off_a_leader_adds_a_store_and_moves_a_replica() {
     press(&browser, &new, "Slow down");
     text(&browser, "Speed up").await;
     press(&browser, &new, "Speed up");
-    browser.open(&format!("{}/regions/2", playground.console));
+    browser.open(&format!("{}/regions/4", playground.console));
     let moves = "return [...document.querySelectorAll('button')].map((it) => it.textContent)
         .find((name) => name.startsWith('Move to '))";
     let moves =
