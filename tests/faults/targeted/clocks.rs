@@ -6,44 +6,29 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 
+use test_support::cluster::bank::Bank;
 use test_support::cluster::testbed::{Testbed, quick};
 use test_support::cluster::{Cluster, DiskFault, Settings, set_clock};
 use test_support::wait::eventually;
-use tinykv_client::{Client, Timestamp, Transaction};
+use tinykv_client::{Client, Timestamp};
 use tokio::task::JoinSet;
 use util::Rng;
 
 const ACCOUNTS: u64 = 5;
-const BALANCE: u64 = 100;
+
 /// In seconds.
 const DAY: i64 = 24 * 60 * 60;
 
-fn account(number: u64) -> String {
-    format!("account{number}")
-}
-
-async fn balance(txn: &Transaction, number: u64) -> tinykv_client::Result<u64> {
-    let found = txn.get(account(number)).await?.expect("accounts stay");
-    Ok(std::str::from_utf8(&found).unwrap().parse().unwrap())
+fn bank() -> Bank {
+    Bank::new((0..ACCOUNTS).map(|number| format!("account{number}")))
 }
 
 /// Moves money from one account to another until it is told to stop.
 async fn transfer(client: Client, seed: u64, done: Arc<AtomicU32>, is_over: Arc<AtomicBool>) {
+    let mut teller = bank().teller(format!("journal{seed}"));
     let mut rng = Rng::new(seed);
     while !is_over.load(Relaxed) {
-        let from = rng.below(ACCOUNTS);
-        let to = rng.below(ACCOUNTS);
-        if from == to {
-            continue;
-        }
-        let moved = client.transact(async |txn| {
-            let have = balance(txn, from).await?;
-            let has = balance(txn, to).await?;
-            let amount = have.min(7);
-            txn.put(account(from), (have - amount).to_string())?;
-            txn.put(account(to), (has + amount).to_string())
-        });
-        match moved.await {
+        match teller.transfer(&client, &mut rng).await {
             Ok(()) => drop(done.fetch_add(1, Relaxed)),
             Err(error) => assert!(error.is_undetermined() || error.is_retryable(), "{error}"),
         }
@@ -53,11 +38,7 @@ async fn transfer(client: Client, seed: u64, done: Arc<AtomicU32>, is_over: Arc<
 /// Adds up all accounts. Returns the timestamp of the read.
 async fn audit(client: &Client) -> tinykv_client::Result<Timestamp> {
     let txn = client.begin().await?;
-    let mut sum = 0;
-    for number in 0..ACCOUNTS {
-        sum += balance(&txn, number).await?;
-    }
-    assert_eq!(sum, ACCOUNTS * BALANCE, "at {:?}", txn.start());
+    bank().read(&txn).await?;
     Ok(txn.start())
 }
 
@@ -68,11 +49,7 @@ async fn wall_clocks_jump_and_timestamps_only_grow() {
     let settings = Settings { environment, ..quick() };
     let mut testbed = Testbed::connect(Cluster::start(3, &settings)).await;
     testbed.wait_for_replicas().await;
-    let mut txn = testbed.client.begin().await.unwrap();
-    for number in 0..ACCOUNTS {
-        txn.put(account(number), BALANCE.to_string()).unwrap();
-    }
-    txn.commit().await.unwrap();
+    bank().open(&testbed.client).await;
 
     let done = Arc::new(AtomicU32::new(0));
     let is_over = Arc::new(AtomicBool::new(false));

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use tinykv_client::{Client, Result};
+use tinykv_client::{Client, Result, Transaction};
 use util::Rng;
 
 /// What each account has at first.
@@ -40,6 +40,15 @@ impl Bank {
         Teller { bank: self, journal, done: 0, is_in_doubt: false }
     }
 
+    /// Reads the balances in a transaction, and checks their sum.
+    pub async fn read(&self, txn: &Transaction) -> Result<Vec<u64>> {
+        let mut found = BTreeMap::new();
+        for account in &self.accounts {
+            found.insert(account.as_bytes(), txn.get(account.clone()).await?);
+        }
+        Ok(self.audit(txn.start().get(), |key| found[key].as_ref()))
+    }
+
     /// Checks the sum of the accounts in a state, and returns their balances. `at` names the state in a failure.
     pub fn audit<'a>(&self, at: u64, get: impl Fn(&[u8]) -> Option<&'a Bytes>) -> Vec<u64> {
         let balances: Vec<u64> =
@@ -66,11 +75,7 @@ impl Teller {
         let mut txn = client.begin().await?;
         self.check_journal(decode(txn.get(self.journal.clone()).await?.as_ref()));
         let accounts = &self.bank.accounts;
-        let mut found = BTreeMap::new();
-        for account in accounts {
-            found.insert(account.as_bytes(), txn.get(account.clone()).await?);
-        }
-        let balances = self.bank.audit(txn.start().get(), |key| found[key].as_ref());
+        let balances = self.bank.read(&txn).await?;
 
         let mut order: Vec<usize> = (0..accounts.len()).collect();
         rng.shuffle(&mut order);
