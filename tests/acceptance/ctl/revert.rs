@@ -169,6 +169,28 @@ async fn an_empty_prefix_is_believed_only_if_other_keys_can_be_seen() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_time_during_a_finished_restore_is_rejected() {
+    const MARKER: &[u8] = b"\xfftinykv-restore";
+    let cluster = Cluster::start(1, &Settings::default());
+    let client = Client::connect(cluster.address()).await.unwrap();
+    // These are the writes of a restore. A real one cannot be stopped between them.
+    client.put(MARKER, "backup 0 1 unwritten").await.unwrap();
+    let before_first_key = client.timestamp().await.unwrap();
+    client.put(MARKER, "backup 0 1 0").await.unwrap();
+    client.put("users/ann", "restored").await.unwrap();
+    let half_way = client.timestamp().await.unwrap();
+    client.put("users/bob", "restored").await.unwrap();
+    client.delete(MARKER).await.unwrap();
+
+    for (at, reason) in [
+        (before_first_key, "had no transactional keys at all"),
+        (half_way, "because a restore was running"),
+    ] {
+        assert_fails(&cluster.ctl(&format!("revert --prefix users/ --to {at} --yes")), &[reason]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_backup_brings_keys_back_into_a_cluster_that_has_none() {
     let (mut cluster, client) = start().await;
     cluster.ctl("backup monday").success();
