@@ -46,7 +46,7 @@ impl History {
         Err(self.lost("this cluster had no transactional keys at all, as before a restore"))
     }
 
-    /// Reads page by page, because a single scan that skips all keys of a restored cluster would time out.
+    /// Reads as the command itself will, so it waits for a locked key or a missing leader, and skips the restore marker.
     async fn had_any_key(&self, keys: &KeyRange) -> Result<bool> {
         let source = Source::new(&self.client, Kind::Transactional, self.since);
         let mut pages = Pages::new(source, (keys.start.clone(), keys.end.clone()), 1);

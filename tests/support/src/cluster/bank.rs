@@ -79,7 +79,8 @@ impl Teller {
 
         let mut order: Vec<usize> = (0..accounts.len()).collect();
         rng.shuffle(&mut order);
-        let (from, to) = (order[0], order[1]);
+        let from = order[0];
+        let to = order[1];
         let amount = balances[from].min(AMOUNT);
         txn.put(accounts[from].clone(), encode(balances[from] - amount))?;
         txn.put(accounts[to].clone(), encode(balances[to] + amount))?;
