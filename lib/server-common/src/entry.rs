@@ -17,6 +17,9 @@ use crate::arguments::{self, Action, ArgumentsError, Config, LoadedConfig};
 use crate::live_settings::LiveSettings;
 use crate::write_man_pages;
 
+/// The exit code after a failure that a restart may cure.
+pub(crate) const FAILURE: u8 = 1;
+
 /// The exit code if the settings or the flags are wrong.
 const USAGE_ERROR: u8 = 2;
 
@@ -53,7 +56,7 @@ impl About {
     }
 }
 
-/// Runs a binary. `serve` returns after a signal, or with an error.
+/// Runs a binary. `serve` returns after a signal, or with an error, and then the process ends.
 pub fn entry<C: Config + 'static, E: Into<Fatal>>(
     serve: impl FnOnce(&C, &About, &Logger) -> Result<(), E>,
 ) -> ExitCode {
@@ -91,17 +94,35 @@ pub fn entry<C: Config + 'static, E: Into<Fatal>>(
     if let Some(arguments) = about.restart.get() {
         drop(log);
         print_error(C::PROGRAM, format!("cannot restart: {}", restart(binary, arguments)));
-        return ExitCode::FAILURE;
+        exit(FAILURE);
     }
-    let Err(Fatal { reason, fault }) = served.map_err(Into::into) else {
-        return ExitCode::SUCCESS;
+    let code = match served.map_err(Into::into) {
+        Ok(()) => 0,
+        Err(Fatal { reason, fault }) => {
+            error!(log.logger(), "cannot serve"; "error" => reason);
+            exit_code(fault)
+        }
     };
-    error!(log.logger(), "cannot serve"; "error" => reason);
+    // This writes the messages that are still waiting.
+    drop(log);
+    exit(code)
+}
+
+fn exit_code(fault: Option<Fault>) -> u8 {
     match fault {
-        Some(Fault::Full) => ExitCode::from(DISK_FULL),
-        Some(Fault::Corrupt) => ExitCode::from(CORRUPT),
-        Some(Fault::Unreadable) | None => ExitCode::FAILURE,
+        Some(Fault::Full) => DISK_FULL,
+        Some(Fault::Corrupt) => CORRUPT,
+        Some(Fault::Unreadable) | None => FAILURE,
     }
+}
+
+/// Ends the process without running the static destructors of RocksDB, which a return from `main` would run.
+///
+/// Other threads may still use RocksDB: a store that fails while it starts does not wait for its workers, and a thread may
+/// hang on the disk. The destructors would wait for them, or destroy a mutex that they need, and the abort that follows
+/// would hide the exit code from the supervisor.
+pub(crate) fn exit(code: u8) -> ! {
+    signal_hook::low_level::exit(code.into())
 }
 
 /// Replaces the process, which keeps its id. So this works with and without a supervisor.

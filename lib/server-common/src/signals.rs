@@ -11,6 +11,7 @@ use util::shutdown::Trigger;
 use util::worker::{Alarm, Thread};
 
 use crate::Failure;
+use crate::entry::{FAILURE, exit};
 
 /// Timeout of a graceful shutdown. Kubernetes kills a process after 30 seconds.
 const STOP_TIMEOUT: Duration = Duration::from_secs(25);
@@ -42,8 +43,7 @@ pub fn listen_to_signals(trigger: Trigger, logger: Logger) -> io::Result<()> {
     };
     let listen = move || {
         runtime.block_on(supervise);
-        // `std::process::exit` runs the static destructors of RocksDB, which wait for its background threads.
-        signal_hook::low_level::exit(1);
+        exit(FAILURE);
     };
     // The thread is never joined, because it runs until the process ends.
     drop(Thread::spawn("signals", &Alarm::ignored(), listen)?);
