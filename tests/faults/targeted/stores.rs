@@ -3,10 +3,6 @@
 use test_support::cluster::testbed::Testbed;
 use test_support::wait::eventually;
 
-fn store(testbed: &Testbed, command: &str, id: u64) -> Result<String, String> {
-    testbed.cluster.ctl_with(["store", command, &id.to_string()]).result()
-}
-
 /// Returns the number of regions that a store leads.
 pub(crate) async fn leaders(testbed: &Testbed, id: u64) -> usize {
     let regions = testbed.regions().await;
@@ -23,12 +19,7 @@ async fn a_new_store_gets_its_share_and_a_removed_store_loses_no_data() {
     })
     .await;
     let leaving = testbed.store_id(0).await;
-    // The last split may not be reported yet.
-    let rejected = eventually("the scheduler to know all regions", async || {
-        let rejected = store(&testbed, "remove", leaving).unwrap_err();
-        (!rejected.contains("does not know all regions")).then_some(rejected)
-    })
-    .await;
+    let rejected = testbed.store_command("remove", leaving).await.unwrap_err();
     assert!(rejected.contains("have no store to move to"), "{rejected}");
     let index = testbed.cluster.add_store();
     let new = testbed.store_id(index).await;
@@ -41,7 +32,9 @@ async fn a_new_store_gets_its_share_and_a_removed_store_loses_no_data() {
     testbed.expect(&rows).await;
 
     // While a region is being moved, the scheduler may reject the command.
-    let removed = eventually("the removal", async || store(&testbed, "remove", leaving).ok()).await;
+    let removed =
+        eventually("the removal", async || testbed.store_command("remove", leaving).await.ok())
+            .await;
     assert!(removed.contains("removed"), "{removed}");
     assert_eq!(testbed.peers().await.get(&leaving), None, "the store has no peer left");
     testbed.wait_for_replicas().await;
@@ -58,9 +51,12 @@ async fn a_store_is_maintained_and_then_its_machine_is_lost_and_replaced() {
     let rows = testbed.fill(300).await;
     let first = testbed.store_id(0).await;
     let second = testbed.store_id(1).await;
-    eventually("a store without leaders", async || store(&testbed, "drain", first).ok()).await;
+    eventually("a store without leaders", async || {
+        testbed.store_command("drain", first).await.ok()
+    })
+    .await;
     assert_eq!(leaders(&testbed, first).await, 0);
-    let rejected = store(&testbed, "drain", second).unwrap_err();
+    let rejected = testbed.store_command("drain", second).await.unwrap_err();
     assert!(rejected.contains("would lose its majority"), "{rejected}");
 
     // The scheduler remembers the change, although it and the store restart.
@@ -69,15 +65,18 @@ async fn a_store_is_maintained_and_then_its_machine_is_lost_and_replaced() {
     testbed.cluster.start_scheduler();
     testbed.expect(&rows).await;
     testbed.cluster.start_store(0);
-    let whole = store(&testbed, "wait", first).unwrap();
+    let whole = testbed.store_command("wait", first).await.unwrap();
     assert!(whole.contains("drained"), "{whole}");
     assert_eq!(leaders(&testbed, first).await, 0);
-    store(&testbed, "resume", first).unwrap();
+    testbed.store_command("resume", first).await.unwrap();
 
-    let rejected = store(&testbed, "forget", second).unwrap_err();
+    let rejected = testbed.store_command("forget", second).await.unwrap_err();
     assert!(rejected.contains("is not down"), "{rejected}");
     testbed.cluster.kill_store(1);
-    store(&testbed, "forget", second).expect("the command waits until the store counts as down");
+    testbed
+        .store_command("forget", second)
+        .await
+        .expect("the command waits until the store counts as down");
     testbed.cluster.ctl_with(["gc"]).result().expect("gc does not need the forgotten store");
     let log = testbed.cluster.start_removed_store(1);
     assert!(log.contains("the store was removed from the cluster"), "{log}");

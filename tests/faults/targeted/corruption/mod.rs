@@ -221,7 +221,7 @@ async fn rescue(testbed: &mut Testbed, index: usize, needs_store: bool) {
     }
     wait_until_empty(testbed, index).await;
     wait_for_advice(testbed, &format!("store remove {id}")).await;
-    testbed.cluster.ctl(&format!("store remove {id}")).success();
+    testbed.store_command("remove", id).await.unwrap();
     let exit = eventually("the exit", async || testbed.cluster.store(index).exit_status()).await;
     assert!(exit.success());
 }

@@ -77,6 +77,19 @@ impl Testbed {
         peers
     }
 
+    /// Runs a command of `tinykv-ctl store`, and returns its output or its error.
+    ///
+    /// The regions of these tests are small, so one may split at any time. Until both halves have reported, the scheduler
+    /// rejects changes of stores, and asks to try again. This function follows that advice, and no other.
+    pub async fn store_command(&self, command: &str, id: u64) -> Result<String, String> {
+        let is_early = |error: &String| error.contains("does not know all regions");
+        eventually("the scheduler to know all regions", async || {
+            let result = self.cluster.ctl(&format!("store {command} {id}")).result();
+            (!result.as_ref().is_err_and(is_early)).then_some(result)
+        })
+        .await
+    }
+
     /// Writes rows in transactions of a hundred rows, and returns them.
     pub async fn fill(&self, rows: u32) -> BTreeMap<Bytes, Bytes> {
         let mut written = BTreeMap::new();
